@@ -11,6 +11,11 @@ pub enum StateBound {
     Time,
     /// Entries are freed as the horizon passes them.
     Horizon,
+    /// Each key keeps a few rows, so it grows only with the number of keys.
+    Keys,
+    /// Likewise for the keys of an `ASOF JOIN`. Those name things that have versions, as the keys
+    /// of a table do, so there is no warning.
+    AsOfKeys,
     /// Rows are dropped after the view's `retention`.
     Retention,
     /// Nothing does, but a horizon would.
@@ -28,6 +33,8 @@ impl StateBound {
             StateBound::Input => "the current rows of its input bound its state",
             StateBound::Time => "the time bounds its state",
             StateBound::Horizon => "the watermark bounds its state",
+            StateBound::Keys => "each key keeps only the rows that a later event can need",
+            StateBound::AsOfKeys => "the watermark and the keys of the ASOF join bound its state",
             StateBound::Retention => "the view's retention bounds its state",
             StateBound::NeedsHorizon => "nothing bounds its state, but final_after would",
             StateBound::Nothing => "nothing bounds its state",

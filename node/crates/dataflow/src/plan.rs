@@ -61,6 +61,15 @@ impl DataflowPlan {
             let mut operators = self.notes.iter().zip(&self.bounds);
             operators.find(|(_, bound)| **bound == Some(wanted)).map(|(note, _)| &note.operator)
         };
+        if first(StateBound::Nothing).is_none()
+            && let Some(operator) = first(StateBound::Keys)
+        {
+            return Some(format!(
+                "view \"{view}\" keeps a few rows for each key that it has seen, at {operator}: if \
+                 the keys are ever new, partition by a window of the event time too, or \
+                 deduplicate by comparing the event time with its lag"
+            ));
+        }
         let (operator, remedy) = match first(StateBound::Nothing) {
             Some(operator) => (
                 operator,

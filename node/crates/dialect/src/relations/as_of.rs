@@ -25,7 +25,9 @@ use datafusion::sql::sqlparser::ast::{
 use super::syntax::{Flow, binary, call, flow, take, walk};
 
 const MARKER: &str = "match_condition";
-const NEXT: &str = "_next_time";
+
+/// The column that has the time of the next right row.
+pub const NEXT: &str = "_next_time";
 
 /// Returns the function that marks the condition on the times.
 pub(super) fn marker() -> Arc<ScalarUDF> {

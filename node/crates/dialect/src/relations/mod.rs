@@ -29,6 +29,7 @@ use datafusion::sql::sqlparser::ast::Statement;
 
 use super::Rules;
 
+pub use self::as_of::NEXT as AS_OF_NEXT;
 pub use self::in_lists::SeparateInLists;
 pub use self::null_safe_keys::NullSafeKeys;
 pub use self::set_returning::is_set_returning;

@@ -11,7 +11,7 @@ use alluvium_dataflow::copies::Dataflows;
 use alluvium_dataflow::feed::Update;
 use alluvium_query::ErrorKind::{InvalidArgument, Unsupported};
 use alluvium_query::host::CatalogHost;
-use alluvium_views::dataflow::Operator;
+use alluvium_views::dataflow::{Mutant, Operator};
 use futures::FutureExt;
 
 use crate::view_properties::Rng;
@@ -71,9 +71,26 @@ const QUERIES: [&str; 18] = [
      ON x.k = y.k AND tumble(x.at, INTERVAL '3 seconds') = tumble(y.at, INTERVAL '3 seconds')",
 ];
 
+/// A query of the property test.
+#[derive(Clone, Copy)]
+pub(crate) struct Shape {
+    pub query: &'static str,
+    /// The most events that a round appends to a stream, up to 100.
+    pub events: u64,
+    /// The most entries that its operators keep once the horizon has passed all events.
+    pub kept: usize,
+    pub mutant: Option<Mutant>,
+}
+
+impl Shape {
+    pub const fn new(query: &'static str, kept: usize) -> Shape {
+        Shape { query, events: 6, kept, mutant: None }
+    }
+}
+
 /// Returns two streams with an event time. The host's clock starts at zero, and each append moves
 /// it by a second.
-async fn streams(partitions: u32) -> World {
+pub(crate) async fn streams(partitions: u32) -> World {
     let world = World::new();
     for name in ["a", "b"] {
         let create = format!(
@@ -93,7 +110,7 @@ async fn pass(world: &World, seconds: u64) {
 }
 
 /// Advances the view `v` as its upkeep does, and returns its rows.
-async fn maintained(world: &World) -> Vec<String> {
+pub(crate) async fn maintained(world: &World) -> Vec<String> {
     let view = world.host.views()["v"].current.clone();
     world.engine.maintain(&view, 0).await.unwrap();
     sorted(world, "TABLE v").await
@@ -131,11 +148,11 @@ async fn passing(world: &World, stream: &str, has_idle_after: bool) -> String {
 }
 
 /// Appends a few events to each stream. They are up to 7 seconds late or 2 seconds early.
-async fn append(world: &World, rng: &mut Rng, round: u64) {
+async fn append(world: &World, rng: &mut Rng, round: u64, events: u64) {
     for stream in ["a", "b"] {
-        let rows = (0..=rng.below(6)).map(|row| {
+        let rows = (0..=rng.below(events)).map(|row| {
             let at = (2 * round + 3) as i64 - rng.below(10) as i64;
-            format!("({}, {}, to_timestamp({at}))", rng.below(4), 10 * round + row)
+            format!("({}, {}, to_timestamp({at}))", rng.below(4), 100 * round + row)
         });
         let rows = Vec::from_iter(rows).join(", ");
         world.csv(&format!("INSERT INTO {stream} VALUES {rows}")).await;
@@ -145,7 +162,13 @@ async fn append(world: &World, rng: &mut Rng, round: u64) {
 /// Puts a mutant into the dataflows of a host, or leaves them as they are.
 type Fault = fn(Dataflows) -> Dataflows;
 
-async fn check(query: &str, seed: u64, fault: Fault) {
+/// The lowest bit of the seed sets `idle_after`, and the next one `EMIT FINAL`.
+pub(crate) async fn check(shape: Shape, seed: u64) {
+    check_with(shape, seed, identity).await;
+}
+
+async fn check_with(shape: Shape, seed: u64, fault: Fault) {
+    let query = shape.query;
     let mut rng = Rng::new(seed);
     let has_idle_after = seed & 1 == 1;
     let is_final = seed & 2 == 2;
@@ -164,14 +187,15 @@ async fn check(query: &str, seed: u64, fault: Fault) {
     let mut shown = Vec::new();
     let mut expected = Vec::new();
     for round in 0..ROUNDS {
-        append(&world, &mut rng, round).await;
+        append(&world, &mut rng, round, shape.events).await;
         if round + 1 < ROUNDS && rng.below(3) == 0 {
             continue;
         }
         let events = 1 + rng.below(12);
         let slice_bytes = [1, 600, usize::MAX][rng.below(3) as usize];
         world.host.restart_dataflows_with(|all| {
-            fault(all).with_step_events(events).with_slice_bytes(slice_bytes)
+            let all = fault(all).with_step_events(events).with_slice_bytes(slice_bytes);
+            shape.mutant.into_iter().fold(all, |all, mutant| all.with_mutant(mutant))
         });
         let before = std::mem::replace(&mut shown, maintained(&world).await);
         let a = passing(&world, "a", has_idle_after).await;
@@ -196,12 +220,13 @@ async fn check(query: &str, seed: u64, fault: Fault) {
     assert_eq!(stepped.entries, rebuilt.entries, "{case}");
     assert_eq!(stepped.progress, rebuilt.progress, "{case}");
 
-    // In silence every row becomes final. Only the result and the fingerprint stay.
+    // In silence every row becomes final. The result and the fingerprint stay, and what is kept.
     if has_idle_after {
         pass(&world, 25).await;
         assert_eq!(maintained(&world).await, expected, "{case}");
         expected.dedup();
-        assert_eq!(store.contents().entries.len(), expected.len() + 1, "{case}");
+        let kept = store.contents().entries.len() - expected.len() - 1;
+        assert!(kept <= shape.kept, "{case}: {kept} entries stay");
     }
 }
 
@@ -209,7 +234,7 @@ async fn check(query: &str, seed: u64, fault: Fault) {
 async fn freeing_changes_no_result_and_steps_do_not_show() {
     for (number, query) in (0..).zip(QUERIES) {
         for variant in 0..4 {
-            check(query, 4 * number + variant, identity).await;
+            check(Shape::new(query, 0), 4 * number + variant).await;
         }
     }
 }
@@ -218,7 +243,7 @@ async fn freeing_changes_no_result_and_steps_do_not_show() {
 async fn is_caught(fault: Fault) -> bool {
     for (number, query) in (0..).zip(QUERIES) {
         for variant in 0..4 {
-            let case = AssertUnwindSafe(check(query, 4 * number + variant, fault));
+            let case = AssertUnwindSafe(check_with(Shape::new(query, 0), 4 * number + variant, fault));
             if case.catch_unwind().await.is_err() {
                 return true;
             }
@@ -271,7 +296,7 @@ async fn a_dataflow_sees_the_rows_that_views_with_a_horizon_have() {
         }
         world.csv(&format!("CREATE MATERIALIZED VIEW v WITH ({options}) AS {query}")).await;
         for round in 0..2 * ROUNDS {
-            append(&world, &mut rng, round).await;
+            append(&world, &mut rng, round, 6).await;
             let slice_bytes = [1, usize::MAX][rng.below(2) as usize];
             world.host.restart_dataflows_with(|all| all.with_slice_bytes(slice_bytes));
             assert_eq!(maintained(&world).await, sorted(&world, query).await, "{query}");

@@ -186,7 +186,12 @@ impl Candidates {
         let mut is_malformed = false;
         // The count outlasts a seek, because there may be many classes without a wanted row.
         let mut passed = 0;
-        let mut seek = Some(key.max(extent.first_key).to_vec());
+        // Begin at the first span that may be wanted. The tombstones of freed rows lie before it.
+        let first = match wanted.judge(Span { low: 0, high: 0 }) {
+            Verdict::SkipTo(next) => [key, &next].concat(),
+            Verdict::Take | Verdict::Pass => key.to_vec(),
+        };
+        let mut seek = Some(first.as_slice().max(extent.first_key).to_vec());
         while let Some(from) = seek.take() {
             cursor.scan_from(key, &from, &mut |entry, value| {
                 let Some(span) = Span::decode(&entry[key.len()..]) else {

@@ -27,6 +27,7 @@ use super::outlet::Outlet;
 use super::progress::Progress;
 use super::schedule::{Due, Schedule, SchedulePart};
 use super::state::{Space, Stored, Writes};
+use super::trim::{latest, trim};
 use super::watermark::Marks;
 
 /// The node under which a sweep is deferred. The first node has no input, so it defers nothing of
@@ -136,11 +137,24 @@ impl<'a> Expiring<'a> {
         for (lifetime, schedule) in self.graph.expiry.lifetimes.iter().zip(&mut self.keys) {
             let open = |part| Space::new(stored, lifetime.node as u16, part);
             let mut spaces = Vec::from_iter(lifetime.parts(self.graph).map(open));
-            for due in schedule.due(horizon, *bytes_left)? {
+            let unwritten = Vec::from_iter(lifetime.parts(self.graph).map(open));
+            let entries = schedule.due(horizon, *bytes_left)?;
+            let trimmed = lifetime.trimmed(self.graph).map(|window| (window, latest(&entries)));
+            for (index, due) in entries.into_iter().enumerate() {
                 // A prefix stays in the schedule until its last entry is gone.
                 let mut is_complete = true;
-                for space in &mut spaces {
-                    is_complete &= free(space, due.item(), bytes_left)?;
+                match &trimmed {
+                    Some((window, is_latest)) if is_latest[index] => {
+                        is_complete =
+                            trim(window, due.item(), &unwritten, &mut spaces, bytes_left)?;
+                    }
+                    // A later entry of the partition does the work of this one.
+                    Some(_) => {}
+                    None => {
+                        for space in &mut spaces {
+                            is_complete &= free(space, due.item(), bytes_left)?;
+                        }
+                    }
                 }
                 if !is_complete {
                     break;

@@ -13,12 +13,13 @@ use arrow::error::ArrowError;
 
 use super::band::Span;
 use super::changes::{Changes, canonical};
-use super::codec::{KeyCodec, ascending};
+use super::codec::{KeyCodec, SortKey, ascending};
 use super::fingerprint::keys_text;
 use super::graph::{Graph, NodeId, Operator};
 use super::schedule::{Schedule, SchedulePart};
 use super::state::{ENTRY_OVERHEAD, Space, StorageError};
 use super::step::spaces_of;
+use super::window::Window;
 
 /// The rule by which the state of an operator, or of one input of a join, is freed.
 #[derive(Debug)]
@@ -38,6 +39,9 @@ pub struct Lifetime {
 pub enum End {
     /// A column, for all state of an operator with one input.
     Column(usize),
+    /// The column by which a window is sorted. It ends not the row's own entry, but those that the
+    /// row [supersedes](super::trim).
+    Order(usize),
     /// A column of the join key, for one side of a join.
     JoinKey {
         /// 0 for the left input, and 1 for the right one.
@@ -69,10 +73,46 @@ impl Lifetime {
         Ok(Lifetime { node, rows_of, keys: KeyCodec::new(schema, ascending(keys))?, end, lag })
     }
 
+    /// Like [`Lifetime::new`], for the rows of a window that is sorted by `time`.
+    ///
+    /// # Errors
+    /// Fails if a key has a type that cannot be stored.
+    pub fn of_window(
+        node: NodeId,
+        rows_of: NodeId,
+        schema: &SchemaRef,
+        partition: Vec<usize>,
+        time: SortKey,
+        lag: i64,
+    ) -> Result<Lifetime, ArrowError> {
+        let mut keys = ascending(partition);
+        keys.push(time);
+        let keys = KeyCodec::new(schema, keys)?;
+        Ok(Lifetime { node, rows_of, keys, end: End::Order(time.0), lag })
+    }
+
+    /// Frees each row of a window `gap` microseconds after its own time, instead of when it is
+    /// superseded. Returns false, and changes nothing, for any other rule.
+    pub fn end_after(&mut self, gap: i64) -> bool {
+        let End::Order(column) = self.end else { return false };
+        self.end = End::Column(column);
+        self.lag = self.lag.saturating_add(gap);
+        true
+    }
+
+    /// Returns the window, if it is [trimmed](super::trim).
+    pub(super) fn trimmed<'a>(&self, graph: &'a Graph) -> Option<&'a Window> {
+        match (self.end, &graph.nodes[self.node].operator) {
+            (End::Order(_), Operator::Window(window)) => Some(window.as_ref()),
+            _ => None,
+        }
+    }
+
     /// See [`super::Graph::description`].
     pub(super) fn description(&self) -> String {
         let end = match self.end {
             End::Column(column) => format!("column {column}"),
+            End::Order(column) => format!("order {column}"),
             End::JoinKey { side, column } => format!("key {column} of side {side}"),
             End::Span { side } => format!("span of side {side}"),
         };
@@ -82,7 +122,7 @@ impl Lifetime {
 
     fn side(&self) -> Option<usize> {
         match self.end {
-            End::Column(_) => None,
+            End::Column(_) | End::Order(_) => None,
             End::JoinKey { side, .. } | End::Span { side } => Some(side),
         }
     }
@@ -130,7 +170,7 @@ impl Lifetime {
     /// Returns the end of each row, and the span that follows its key in a band join.
     fn ends(&self, graph: &Graph, rows: &RecordBatch) -> Vec<Option<(i64, Option<Span>)>> {
         match self.end {
-            End::Column(column) | End::JoinKey { column, .. } => {
+            End::Column(column) | End::Order(column) | End::JoinKey { column, .. } => {
                 let times = rows.column(column).as_primitive::<TimestampMicrosecondType>();
                 times.iter().map(|time| Some((time?, None))).collect()
             }
@@ -153,9 +193,23 @@ pub(super) fn free(
     prefix: &[u8],
     bytes_left: &mut usize,
 ) -> Result<bool, StorageError> {
+    free_between(space, prefix, prefix, None, bytes_left)
+}
+
+/// Like [`free`], for the entries from `first` on that sort before `end`.
+pub(super) fn free_between(
+    space: &mut Space<'_>,
+    prefix: &[u8],
+    first: &[u8],
+    end: Option<&[u8]>,
+    bytes_left: &mut usize,
+) -> Result<bool, StorageError> {
     let mut entries = Vec::new();
     let mut is_complete = true;
-    space.scan(prefix, &mut |key, value| {
+    space.scan_from(prefix, first, &mut |key, value| {
+        if end.is_some_and(|end| end <= key) {
+            return ControlFlow::Break(());
+        }
         if *bytes_left == 0 {
             is_complete = false;
             return ControlFlow::Break(());

@@ -30,8 +30,8 @@
 //!    `index_work` builds and removes those. `added_columns` lets a table gain columns.
 //! 5. `progress` records the position, and `fingerprint` the graph to which the state belongs.
 //! 6. `key_widths` finds state that older releases have falsified.
-//! 7. `watermark` lets late events expire, and `expiry` (with `lifetime`, `outlet` and `schedule`)
-//!    acts on what no other event can change.
+//! 7. `watermark` lets late events expire, and `expiry` (with `lifetime`, `trim`, `outlet` and
+//!    `schedule`) acts on what no other event can change.
 
 mod added_columns;
 mod band;
@@ -65,6 +65,7 @@ mod state;
 pub mod step;
 mod temporal;
 mod timer;
+mod trim;
 mod unnest;
 mod upsert;
 mod versions;

@@ -270,6 +270,6 @@ impl Neighbourhood {
 }
 
 /// Returns the encoded sort keys of a row, which lie between its partition and its other columns.
-fn sort_keys<'a>(partition: &[u8], row: &'a [u8], copies: Copies) -> &'a [u8] {
+pub(super) fn sort_keys<'a>(partition: &[u8], row: &'a [u8], copies: Copies) -> &'a [u8] {
     &row[partition.len()..copies.note as usize]
 }

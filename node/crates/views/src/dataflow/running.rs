@@ -9,6 +9,8 @@
 //!
 //! - A subtotal covers the present rows. A change removes those from its own peers on.
 //! - A partition on which a function fails has none, because all its rows are quarantined.
+//!   With [`RunningTotals::fails_onwards`], the rows and subtotals before the failure stay.
+//! - A horizon [removes](super::trim) the rows that a subtotal covers once no change precedes it.
 //! - Subtotals are optional. State without them gets them when a partition is next changed.
 //!
 //! ```text
@@ -60,6 +62,9 @@ pub struct RunningTotals {
     pub(super) functions: Vec<Box<dyn RunningTotal>>,
     /// The columns of their states, one function after the other.
     states: RowCodec,
+    /// True if a failure quarantines only the rows from its own peers on. A view with a horizon
+    /// needs this, because the earlier rows may be final or freed.
+    pub fails_onwards: bool,
 }
 
 /// The state of all functions after the rows whose keys begin with `key`.
@@ -73,6 +78,8 @@ struct Subtotal {
 struct Evaluated {
     parts: Vec<Changes>,
     subtotals: Vec<Subtotal>,
+    /// The reason to quarantine the rows that follow `parts`, and their number.
+    failure: Option<(String, usize)>,
 }
 
 /// The changes of the state and of the result. The former wait until all partitions are read.
@@ -92,7 +99,7 @@ impl RunningTotals {
     /// Fails if a state has a type that cannot be stored.
     pub fn new(functions: Vec<Box<dyn RunningTotal>>) -> Result<RunningTotals, ArrowError> {
         let schema = nullable(functions.iter().flat_map(|function| function.state_fields()));
-        Ok(RunningTotals { states: RowCodec::new(&schema, &[])?, functions })
+        Ok(RunningTotals { states: RowCodec::new(&schema, &[])?, functions, fails_onwards: false })
     }
 
     /// Stores sorted changes, and returns both versions of the rows that they may alter.
@@ -180,7 +187,10 @@ impl RunningTotals {
         // The subtotals of the new version take the place of all after the start.
         for (outcome, weight, count) in outcomes {
             match outcome {
-                Ok(Evaluated { parts, subtotals }) => {
+                Ok(Evaluated { parts, subtotals, failure }) => {
+                    if let Some((reason, failed)) = failure {
+                        context.quarantine(&reason, weight * failed as i64);
+                    }
                     effects.parts.extend(parts);
                     effects.subtotals.extend(subtotals.into_iter().filter(|_| 0 < weight));
                 }
@@ -207,7 +217,7 @@ impl RunningTotals {
         let mut evaluated = Evaluated::default();
         let mut state = start.map(|start| start.state.clone());
         let mut first = 0;
-        let mut peers = Vec::new();
+        let mut peers: Vec<usize> = Vec::new();
         for group in keys.runs(rows.num_rows()) {
             // Collect groups of peers up to the next subtotal, or to the end.
             peers.push(group.len());
@@ -216,11 +226,26 @@ impl RunningTotals {
                 continue;
             }
 
-            let chunk = rows.slice(first, count);
-            let (values, reached) =
-                self.resume(state.as_deref(), &chunk, &peers).map_err(|error| error.reason)?;
-            let part = window.extended(&chunk, values, vec![weight; count]);
-            evaluated.parts.push(part.map_err(|error| error.to_string())?);
+            let attempt = |peers: &[usize]| -> Result<(Changes, Vec<ArrayRef>), String> {
+                let chunk = rows.slice(first, peers.iter().sum());
+                let (values, reached) =
+                    self.resume(state.as_deref(), &chunk, peers).map_err(|error| error.reason)?;
+                let part = window.extended(&chunk, values, vec![weight; chunk.num_rows()]);
+                Ok((part.map_err(|error| error.to_string())?, reached))
+            };
+            let (part, reached) = match attempt(&peers) {
+                Ok(outcome) => outcome,
+                Err(reason) if self.fails_onwards => {
+                    // Keep the groups before the first that fails.
+                    let sound = (1..peers.len()).rev().find_map(|end| attempt(&peers[..end]).ok());
+                    let kept = sound.as_ref().map_or(0, |(part, _)| part.len());
+                    evaluated.parts.extend(sound.map(|(part, _)| part));
+                    evaluated.failure = Some((reason, rows.num_rows() - first - kept));
+                    break;
+                }
+                Err(reason) => return Err(reason),
+            };
+            evaluated.parts.push(part);
             if SPACING <= count {
                 let key = keys.get(group.start).to_vec();
                 evaluated.subtotals.push(Subtotal { key, state: reached.clone() });

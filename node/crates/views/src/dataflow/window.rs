@@ -95,7 +95,7 @@ pub enum Functions {
 /// Appends the values of window functions to the rows within a bound.
 #[derive(Debug)]
 pub struct Window {
-    partition: KeyCodec,
+    pub(super) partition: KeyCodec,
     /// The partition and the sort keys. Rows that agree in these are peers.
     pub(super) peers: KeyCodec,
     pub(super) rows: RowCodec,

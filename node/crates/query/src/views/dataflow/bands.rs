@@ -67,6 +67,12 @@ fn overlap(join: &Join) -> Option<(Inequality<'_>, Inequality<'_>)> {
     Some((up.clone(), down.clone()))
 }
 
+/// Returns the low and the high end of each input's span.
+pub(super) fn spans(join: &Join) -> Option<[[&Expr; 2]; 2]> {
+    let (up, down) = overlap(join)?;
+    Some([[up.lesser.expr, down.greater.expr], [down.lesser.expr, up.greater.expr]])
+}
+
 /// Returns the low and the high end of each input's span, if no null can leave one open.
 pub(super) fn closed_spans(join: &Join) -> Option<[[&Expr; 2]; 2]> {
     let (up, down) = overlap(join)?;

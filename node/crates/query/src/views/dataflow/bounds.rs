@@ -7,7 +7,8 @@
 //! | sessions | a time within the gap of its session | the session's last time |
 //! | join | its key or an overlapping span, in the other input | those of the key or span |
 //!
-//! [`super::lags`] defines the lag of a column.
+//! [`super::lags`] defines the lag of a column. [`super::sorted_windows`] and [`super::as_of`] have
+//! the operators that keep a few rows of each key.
 
 use alluvium_dataflow::bound::StateBound;
 use alluvium_sql::error::SqlError;
@@ -17,8 +18,9 @@ use alluvium_views::dataflow::{
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::{Expr, Join};
 
+use super::as_of::AsOf;
 use super::bands::closed_spans;
-use super::builder::{Edge, unstorable};
+use super::builder::{Edge, column_of, unstorable};
 use super::lags::{Lags, is_time, lag_of, shift_of};
 use super::row_times::coalesced_after_join;
 
@@ -41,6 +43,10 @@ pub(super) struct NodeBounds {
     pub is_finite: bool,
     /// `None` if the operator has no state.
     pub state: Option<StateBound>,
+    /// For a window whose rows ascend by a time, the lag of that time in its input.
+    pub order_lag: Option<i64>,
+    /// The columns that are keys of an `ASOF JOIN` before it.
+    pub as_of_keys: Vec<usize>,
 }
 
 /// One input of a join, and its key.
@@ -85,13 +91,13 @@ impl Bounds {
         };
         let bound = if is_finite { StateBound::Input } else { StateBound::Nothing };
         let state = node.has_state().then_some(bound);
-        let coalesced = match &node.operator {
-            Operator::Filter(_) => inputs[0].coalesced.clone(),
-            _ => Vec::new(),
+        let (coalesced, as_of_keys) = match &node.operator {
+            Operator::Filter(_) => (inputs[0].coalesced.clone(), inputs[0].as_of_keys.clone()),
+            _ => (Vec::new(), Vec::new()),
         };
         let is_constant = !matches!(node.operator, Operator::Source(_) | Operator::Timer(_))
             && inputs.iter().all(|input| input.is_constant);
-        self.nodes.push(NodeBounds { lags, coalesced, is_constant, is_finite, state });
+        self.nodes.push(NodeBounds { lags, coalesced, is_constant, is_finite, state, order_lag: None, as_of_keys });
     }
 
     pub fn project(&mut self, output: &Edge, input: &Edge, exprs: &[Expr], columns: &DFSchema) {
@@ -99,6 +105,11 @@ impl Bounds {
         let lags: Lags = exprs.iter().map(|expr| lag_of(expr, columns, known)).collect();
         self.nodes[output.node].lags = lags;
         self.project_coalesced(output, input, exprs, columns);
+
+        let keys = &self.nodes[input.node].as_of_keys;
+        let is_key = |expr: &Expr| column_of(expr, columns).is_some_and(|it| keys.contains(&it));
+        let keys = Vec::from_iter((0..exprs.len()).filter(|index| is_key(&exprs[*index])));
+        self.nodes[output.node].as_of_keys = keys;
     }
 
     /// `keeps_values` says whether the state of a group grows with its rows.
@@ -112,7 +123,15 @@ impl Bounds {
         if keys == 0 {
             self.limit(output.node, !keeps_values);
         }
-        self.partition(output, input, Vec::from_iter(0..keys), keys)
+        self.partition(output, input, Vec::from_iter(0..keys), keys)?;
+
+        // Totals by the keys of an `ASOF JOIN` have one entry for each, as the join has.
+        let as_of_keys = &self.nodes[input.node].as_of_keys;
+        if !keeps_values && (0..keys).all(|key| as_of_keys.contains(&key)) {
+            self.mark(output.node, StateBound::AsOfKeys);
+            self.nodes[output.node].is_finite = true;
+        }
+        Ok(())
     }
 
     /// `output` begins with the first `shown` columns of `input`.
@@ -127,7 +146,14 @@ impl Bounds {
         if partition.is_empty() && !matches!(bound, Bound::Rows { end: u64::MAX, .. }) {
             self.limit(output.node, input.is_append_only);
         }
-        self.partition(output, input, partition, shown)
+        self.partition(output, input, partition, shown)?;
+
+        // Without retractions, the operator drops the rows beyond its bound.
+        let has_end = matches!(bound, Bound::Rows { end, .. } if end != u64::MAX);
+        if has_end && input.is_append_only && self.delays.is_some() {
+            self.mark(output.node, StateBound::Keys);
+        }
+        Ok(())
     }
 
     /// Refines a window that appends the first and the last time of each row's session. `keys` are
@@ -174,6 +200,7 @@ impl Bounds {
         sides: &[JoinSide<'_>; 2],
         shows_pairs: bool,
         has_bands: bool,
+        as_of: Option<&AsOf<'_>>,
     ) -> Result<(), SqlError> {
         let spans = closed_spans(join).filter(|_| has_bands);
         let mut lags = Vec::new();
@@ -181,7 +208,8 @@ impl Bounds {
         let mut is_bounded = true;
         for (side, own) in sides.iter().enumerate() {
             // Free the rows that no later change of the other input can match.
-            let reaches = self.reaches(sides, side, spans);
+            let mut reaches = self.reaches(sides, side, spans);
+            reaches.extend(as_of.and_then(|as_of| self.as_of_reach(&sides[0], side, as_of)));
             match reaches.iter().min_by_key(|reach| reach.lag) {
                 Some(Reach { end, lag, .. }) => {
                     self.free(output.node, own.edge, own.key_columns.clone(), *end, *lag)?;
@@ -241,6 +269,21 @@ impl Bounds {
         reaches
     }
 
+    /// Returns what a row of one side of an `ASOF JOIN` must reach.
+    fn as_of_reach<'a>(
+        &self,
+        left: &JoinSide<'_>,
+        side: usize,
+        as_of: &AsOf<'a>,
+    ) -> Option<Reach<'a>> {
+        let end = End::Span { side };
+        if side == 0 {
+            return Some(Reach { value: as_of.time, end, lag: as_of.lag });
+        }
+        let lag = lag_of(as_of.time, left.columns, &self.nodes[left.edge.node].lags)?;
+        Some(Reach { value: as_of.next, end, lag })
+    }
+
     /// Returns the lag of a column after a join. A row of the result changes with its own input, or
     /// because it matches a change of the other.
     pub fn joined_lag(
@@ -276,7 +319,7 @@ impl Bounds {
     }
 
     /// Returns the least lag of a time among some columns, and its column.
-    fn least_lag(&self, edge: &Edge, columns: &[usize]) -> Option<(i64, usize)> {
+    pub fn least_lag(&self, edge: &Edge, columns: &[usize]) -> Option<(i64, usize)> {
         let times = columns.iter().filter(|it| is_time(edge.schema.field(**it).data_type()));
         times.filter_map(|column| Some((self.nodes[edge.node].lags[*column]?, *column))).min()
     }
@@ -307,7 +350,12 @@ impl Bounds {
 
     /// Records that a horizon frees all state of a node that nothing else bounds.
     fn mark_freed(&mut self, node: NodeId) {
-        let bound = self.delays.map_or(StateBound::NeedsHorizon, |_| StateBound::Horizon);
+        self.mark(node, StateBound::Horizon);
+    }
+
+    /// Records the bound that a horizon gives a node which nothing else bounds.
+    pub fn mark(&mut self, node: NodeId, bound: StateBound) {
+        let bound = self.delays.map_or(StateBound::NeedsHorizon, |_| bound);
         let state = &mut self.nodes[node].state;
         if *state == Some(StateBound::Nothing) {
             *state = Some(bound);

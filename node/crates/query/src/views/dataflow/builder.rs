@@ -11,9 +11,9 @@ use alluvium_views::dataflow::{Node, NodeId, Operator, SortKey, nullable};
 use alluvium_views::fold::Evaluate;
 use arrow::datatypes::{Field, FieldRef, SchemaRef};
 use arrow::error::ArrowError;
-use datafusion::common::DFSchema;
+use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, lit};
 
 use super::bounds::Bounds;
 use super::canonical::Canonical;
@@ -142,6 +142,28 @@ impl<'a> Builder<'a> {
         let edge = self.add(project, &[input], nullable(fields), Note::new(operator, EACH_ROW))?;
         self.bounds.project(&edge, input, exprs, columns);
         Ok(edge)
+    }
+
+    /// Adds a projection that replaces one column by nulls.
+    pub fn hide(
+        &mut self,
+        input: &Edge,
+        columns: &DFSchema,
+        column: usize,
+    ) -> Result<Edge, SqlError> {
+        let fields = input.schema.fields().to_vec();
+        let mut exprs = Vec::from_iter(columns.columns().into_iter().map(Expr::Column));
+        exprs[column] = lit(ScalarValue::try_new_null(fields[column].data_type())?);
+        let operator = format!("All columns but {}", columns.field(column).name());
+        self.project((input, columns), &exprs, (&fields, &[]), operator)
+    }
+
+    /// Returns the last node up to this one that is neither a filter nor a projection.
+    pub fn behind_maps(&self, mut node: NodeId) -> NodeId {
+        while matches!(self.nodes[node].operator, Operator::Filter(_) | Operator::Project(_)) {
+            node = self.nodes[node].inputs[0];
+        }
+        node
     }
 
     /// Returns the input with a column for each key, and the indexes of those. Computed keys

@@ -67,8 +67,12 @@ impl Builder<'_> {
         };
         let schema = nullable(join.schema.fields());
         let edge = self.add(Operator::Join(Box::new(operator)), &[&left, &right], schema, note)?;
-        self.bounds.join(&edge, join, &sides, shows_pairs, has_bands)?;
-        Ok(edge)
+        let as_of = self.as_of(join, &right).filter(|_| has_bands);
+        self.bounds.join(&edge, join, &sides, shows_pairs, has_bands, as_of.as_ref())?;
+        match as_of {
+            Some(as_of) => self.finish_as_of(edge, join, &sides, &as_of),
+            None => Ok(edge),
+        }
     }
 
     fn join_input(

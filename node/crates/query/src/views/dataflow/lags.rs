@@ -20,7 +20,7 @@ pub(super) type Lags = Vec<Option<i64>>;
 #[derive(Clone, Copy)]
 pub(super) struct Shift {
     pub column: usize,
-    least: i64,
+    pub least: i64,
     pub most: i64,
 }
 
@@ -84,7 +84,7 @@ fn keeps_time(data_type: &DataType) -> bool {
 
 /// Returns the length of a constant interval without months. Days in a zone other than UTC are
 /// added by a function, and so do not come here.
-fn micros_of(expr: &Expr) -> Option<i64> {
+pub(super) fn micros_of(expr: &Expr) -> Option<i64> {
     match expr.as_literal()? {
         ScalarValue::IntervalMonthDayNano(Some(interval))
             if interval.months == 0 && interval.nanoseconds % 1_000 == 0 =>

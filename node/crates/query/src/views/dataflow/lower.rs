@@ -30,7 +30,8 @@ impl Builder<'_> {
         Ok(edge)
     }
 
-    fn lower_node(&mut self, plan: &LogicalPlan) -> Result<Edge, SqlError> {
+    /// Like [`Builder::lower`], but shares the last operators with no other part of the query.
+    pub fn lower_node(&mut self, plan: &LogicalPlan) -> Result<Edge, SqlError> {
         if let Some(join) = TemporalNode::of(plan) {
             return self.temporal_join(plan, join);
         }
@@ -39,7 +40,7 @@ impl Builder<'_> {
             LogicalPlan::TableScan(scan) => self.scan(scan),
             LogicalPlan::SubqueryAlias(alias) => self.lower(&alias.input),
             LogicalPlan::Projection(projection) => {
-                let input = self.lower(&projection.input)?;
+                let input = self.projected_input(projection)?;
                 self.projection(projection, &input)
             }
             LogicalPlan::Filter(filter) => {

@@ -2,12 +2,13 @@
 //!
 //! `prepare` reduces the query to an optimized plan over streams, and `lower` translates each of
 //! its nodes, with the help of `tables`, `joins` (with `bands`), `aggregates`, `windows` and
-//! `timers` (with `clock`). `bounds` (with `lags` and `row_times`) derives what the horizon frees,
-//! and `horizon` and `sessions` plan what only a view with one has. `temporal` has the joins with
-//! `FOR SYSTEM_TIME AS OF`.
+//! `timers` (with `clock`). `bounds` (with `lags`, `row_times`, `sorted_windows` and `as_of`)
+//! derives what the horizon frees, and `horizon`, `sessions` and `repeats` plan what only a view
+//! with one has. `temporal` has the joins with `FOR SYSTEM_TIME AS OF`.
 
 mod added_columns;
 mod aggregates;
+mod as_of;
 mod bands;
 mod bounds;
 mod builder;
@@ -21,9 +22,11 @@ mod lower;
 mod prepare;
 pub(crate) mod read;
 pub(crate) mod reference;
+mod repeats;
 mod row_times;
 mod sessions;
 mod shards;
+mod sorted_windows;
 pub(crate) mod tables;
 pub(crate) mod temporal;
 mod text_fingerprint;

@@ -157,7 +157,7 @@ fn oriented(left: &Expr, operator: logical::Operator, right: &Expr) -> Option<Ex
 }
 
 /// Returns the operation below the conversions with which a difference is compared as an interval.
-fn age(expr: &Expr) -> Option<&BinaryExpr> {
+pub(super) fn age(expr: &Expr) -> Option<&BinaryExpr> {
     let conversions = [JUSTIFY_INTERVAL.name(), DIFFERENCE_INTERVAL.name()];
     match expr {
         Expr::ScalarFunction(call) if conversions.contains(&call.name()) => {
@@ -172,7 +172,7 @@ fn age(expr: &Expr) -> Option<&BinaryExpr> {
 }
 
 /// Returns an interval or a difference of timestamps as a value that has no months.
-fn length_of(value: &ScalarValue) -> Option<ScalarValue> {
+pub(super) fn length_of(value: &ScalarValue) -> Option<ScalarValue> {
     match value {
         ScalarValue::IntervalMonthDayNano(Some(interval)) => {
             let days = interval.months.checked_mul(MONTH_DAYS)?.checked_add(interval.days)?;

@@ -29,6 +29,7 @@ use datafusion::physical_planner::create_window_expr;
 use self::frames::FramedInput;
 use super::builder::{Builder, Edge, column_of, listed, unstorable};
 use super::lower::{options_of, sorted_columns};
+use super::sorted_windows::{Reads, SortedWindow};
 use crate::views::evaluate_error;
 
 pub(super) use self::moving_sum::MovingSum;
@@ -61,9 +62,16 @@ struct Spec<'a> {
 impl Builder<'_> {
     /// Lowers the input of a filter. Rows whose rank the filter rejects are not computed.
     pub fn filtered_input(&mut self, filter: &Filter) -> Result<Edge, SqlError> {
-        match filter.input.as_ref() {
-            LogicalPlan::Window(window) => self.window(window, bound_of(&filter.predicate, window)),
-            other => self.lower(other),
+        match (filter.input.as_ref(), window_below(filter)) {
+            (LogicalPlan::Window(_), Some(window)) => {
+                self.window(window, bound_of(&filter.predicate, window))
+            }
+            // Views without a horizon keep the operators to which their stored state belongs.
+            (LogicalPlan::Projection(projection), Some(window)) if self.bounds.delays.is_some() => {
+                let input = self.window(window, bound_of(&filter.predicate, window))?;
+                self.projection(projection, &input)
+            }
+            (other, _) => self.lower(other),
         }
     }
 
@@ -188,6 +196,7 @@ impl Builder<'_> {
         let (input, mut indexes) = self.with_keys(input, &keys.cloned().collect::<Vec<_>>())?;
         let sorted = indexes.split_off(partition.len()).into_iter();
         let order: Vec<SortKey> = sorted.zip(order.iter().map(options_of)).collect();
+        let reads = Reads::of(&functions);
         let window = Window::new(
             &input.schema,
             input.is_append_only,
@@ -201,7 +210,25 @@ impl Builder<'_> {
         let edge = self.add(operator, &[&input], output, note)?;
         self.bounds.window(&edge, &input, indexes.clone(), bound, shown)?;
         self.bounds.window_by_exprs(&edge, &input, &indexes, partition, columns, shown);
+        if let Some(&time) = order.first() {
+            let window = SortedWindow { partition: indexes, time, reads, shown };
+            self.bounds.sorted_window(&edge, &input, window)?;
+        }
         Ok(edge)
+    }
+}
+
+/// Returns the window whose rows a filter reads. The optimizer may have left out some columns in
+/// between, such as a sort key that the query does not select.
+pub(super) fn window_below(filter: &Filter) -> Option<&logical::Window> {
+    let is_column = |expr: &Expr| matches!(expr, Expr::Column(_));
+    let input = match filter.input.as_ref() {
+        LogicalPlan::Projection(kept) if kept.expr.iter().all(is_column) => kept.input.as_ref(),
+        other => other,
+    };
+    match input {
+        LogicalPlan::Window(window) => Some(window),
+        _ => None,
     }
 }
 

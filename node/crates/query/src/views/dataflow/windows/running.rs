@@ -63,7 +63,9 @@ impl Builder<'_> {
                 includes_peers: call.params.window_frame.units == WindowFrameUnits::Range,
             }));
         }
-        RunningTotals::new(functions).map(Some).map_err(unstorable)
+        let mut totals = RunningTotals::new(functions).map_err(unstorable)?;
+        totals.fails_onwards = self.bounds.delays.is_some();
+        Ok(Some(totals))
     }
 }
 
