@@ -52,6 +52,19 @@ class Forwarding(unittest.TestCase):
         self.assertEqual(new.sql(joined), [(7000,), (6,)])
         self.assertEqual(new.sql("SELECT count(*) FROM items"), [(ROWS,)])
 
+    def test_a_table_that_has_gained_a_column_is_read_before_the_node_is_ready(self) -> None:
+        self.old.sql("ALTER TABLE items ADD COLUMN tier INT DEFAULT 7")
+        self.old.sql("UPDATE items SET tier = 8 WHERE id = 5")
+
+        # The two nodes store the new column in different places.
+        row = "id = 5 AND name = md5('5') AND shelf = 5"
+        queries = [
+            "SELECT tier + 1 FROM items WHERE id = 6",
+            f"SELECT tier FROM items WHERE {row} AND tier = 8",
+            f"SELECT max(tier) FROM items WHERE {row} AND tier > 7",
+        ]
+        self.node_that_reads_early(queries, 8)
+
     def test_views_and_moved_shards_are_read_before_they_are_built(self) -> None:
         views = {"whole": "", "sharded": "WITH (shards = 2, replicas = 1)"}
         for view, options in views.items():

@@ -98,7 +98,7 @@ impl Maintainer<'_> {
     /// Shards that were planned differently would divide the rows differently.
     fn planned(&self, id: ShardId) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
         let found = self.shard_plan(id.view, id.shard)?;
-        if ![found.1.fingerprint, found.1.text_fingerprint].contains(&id.fingerprint) {
+        if ![found.1.result_fingerprint, found.1.text_fingerprint].contains(&id.fingerprint) {
             return Err(SqlError::unavailable(
                 "its node plans the view differently; finish the upgrade",
             ));

@@ -29,6 +29,9 @@ pub struct DataflowPlan {
     pub order: Vec<SortKey>,
     /// Equal for two plans only if they can use each other's state.
     pub fingerprint: u64,
+    /// Equal for two plans if one can read the result of the other through a lease. Unlike
+    /// `fingerprint`, it does not depend on the columns with which a table's copy was built.
+    pub result_fingerprint: u64,
     /// The fingerprint that releases up to cluster version 10 give the plan.
     pub text_fingerprint: u64,
     /// The text fingerprints of the states that lack only the last columns of this table, each with

@@ -108,7 +108,8 @@ impl Shards {
     fn id(&self, shard: u32) -> Result<ShardId, SqlError> {
         let plan = self.plan.of_shard(shard)?;
         let knows_graphs = GRAPH_FINGERPRINTS <= self.host.cluster_version();
-        let fingerprint = if knows_graphs { plan.fingerprint } else { plan.text_fingerprint };
+        let fingerprint =
+            if knows_graphs { plan.result_fingerprint } else { plan.text_fingerprint };
         Ok(ShardId { view: self.view.id, shard, fingerprint })
     }
 

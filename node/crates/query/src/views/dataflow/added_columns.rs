@@ -2,6 +2,7 @@
 //!
 //! A copy keeps the columns with which it was built in their places, and stores later ones as
 //! [added](AddedColumn). Nodes can differ in that. The fingerprint of the stored state tells.
+//! They still read each other's copies, because those have the same rows in the same order.
 
 use std::ops::Range;
 

@@ -182,6 +182,7 @@ impl Builder<'_> {
             bounds,
             order: result.order,
             fingerprint,
+            result_fingerprint: fingerprint,
             text_fingerprint,
             narrower: BTreeMap::new(),
             is_table,

@@ -114,7 +114,14 @@ impl RowsTable {
             let store = Arc::clone(&self.source()?.store);
             return Ok((chosen.order, vec![begin(plan, store, chosen).await]));
         }
-        let terms: Vec<Expr> = filters.iter().flat_map(split_conjunction).cloned().collect();
+        let mut terms: Vec<Expr> = filters.iter().flat_map(split_conjunction).cloned().collect();
+        if plan.is_table && self.shards.get().is_some() {
+            // Another node may store added columns elsewhere. Only the key is first in every copy.
+            let schema = plan.graph.output.schema();
+            let is_key =
+                |name: &String| plan.order.iter().any(|(key, _)| schema.field(*key).name() == name);
+            terms.retain(|term| term.column_refs().iter().all(|column| is_key(&column.name)));
+        }
         let Access { order, ranges, .. } = Access::best(self, &terms)?;
         if let Some((shards, _)) = self.shards.get() {
             return Ok((order, shards.begin(&ranges).await?));
