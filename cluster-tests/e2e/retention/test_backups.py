@@ -46,3 +46,19 @@ class Backups(Case):
         nodes[0].run("recover", "--data-dir=data", online=False)
         nodes[0].start()
         self.assert_views(nodes[0])
+
+    def test_a_new_node_and_a_restore_run_the_stored_plan(self) -> None:
+        [old] = self.start(1)
+        self.expire(old)
+
+        # The query now has a subquery for the new name, and would be planned with other operators.
+        explain = "EXPLAIN VIEW large"
+        # Only the source, which comes first, shows the present names.
+        operators = [row[0] for row in old.sql(explain)[1:]]
+        old.sql("ALTER STREAM orders RENAME cents TO price")
+        restored, warnings = self.restored(old)
+        self.assertNotIn("lacks state", warnings)
+        new = self.enterContext(Node("--name=new", *FLAGS, seed=old))
+        self.assert_views(restored, new)
+        for node in (restored, new):
+            self.assertEqual([row[0] for row in node.sql(explain)[1:]], operators)

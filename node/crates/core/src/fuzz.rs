@@ -124,6 +124,7 @@ fn meta_commands() -> Vec<MetaCommand> {
         alter(),
         deletion(),
         erasure(),
+        store_plan(),
         MetaCommand::CreateStream { definition: table(), if_not_exists: false, created_at: at },
         MetaCommand::IndexView { name: "totals".into(), change: IndexChange::Create(index()) },
         MetaCommand::RebuildView { name: "totals".into(), created_at: at },
@@ -207,6 +208,12 @@ fn deletion() -> MetaCommand {
     let deletion = Deletion { participants: vec![GroupId(1)], has_rows: true, events };
     let id = TransactionId { started: Time(1), nonce: 2 };
     MetaCommand::Deletion { id, step: DeletionStep::Prepare(deletion.into()) }
+}
+
+fn store_plan() -> MetaCommand {
+    let plan = crate::view::StoredPlan { number: 1, bytes: vec![1, 2].into() };
+    let inputs = Default::default();
+    MetaCommand::StorePlan(crate::meta::StorePlan { view: ViewId(1), inputs, plan })
 }
 
 /// Returns a command with both edits of a view's state.

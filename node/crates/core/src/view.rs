@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::ids::{NodeId, StreamId, ViewId};
 use crate::index::IndexDefinition;
 use crate::lineage::Lineage;
@@ -16,6 +18,9 @@ pub const OPTION_DURATION_MAX: Duration = Duration::from_secs(365_250 * 24 * 3_6
 
 /// Maximum length of a view's query text.
 pub const QUERY_BYTES_MAX: usize = 64 << 10;
+
+/// Maximum length of a stored plan.
+pub const PLAN_BYTES_MAX: usize = 512 << 10;
 
 /// The policy for an event on which a view's expressions fail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -161,9 +166,26 @@ pub struct View {
     pub created_at: Time,
     /// The origin of a fold's state, unless that was built from the events alone.
     pub lineage: Option<Arc<Lineage>>,
+    /// The plan that a dataflow runs for as long as it fits the view's inputs.
+    pub plan: Option<StoredPlan>,
+}
+
+/// The optimized query of a dataflow, in a form that only the SQL engine reads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredPlan {
+    /// Counts the plans of one generation, from 1.
+    pub number: u32,
+    /// The encoded plan, at most [`PLAN_BYTES_MAX`] long.
+    pub bytes: Bytes,
 }
 
 impl View {
+    /// Returns the number of the plan that may be stored next.
+    #[must_use]
+    pub fn next_plan_number(&self) -> u32 {
+        self.plan.as_ref().map_or(1, |plan| plan.number.wrapping_add(1))
+    }
+
     /// Returns the dataflow that holds the current rows of a table. It is not in the catalog.
     #[must_use]
     pub fn of_table(table: &Stream) -> View {
@@ -184,6 +206,7 @@ impl View {
             definition,
             created_at: table.created_at,
             lineage: None,
+            plan: None,
         }
     }
 }

@@ -16,9 +16,22 @@ use datafusion::logical_expr::{
 /// Returns an expression for the list of the starts of all windows that contain `time`.
 #[must_use]
 pub fn hop_starts(time: Expr, kind: WindowKind) -> Expr {
+    let WindowSize { slide, size } = WindowSize::of(kind);
+    hop_function(slide, size).call(vec![time])
+}
+
+/// Returns the function that [`hop_starts`] calls, for a slide and a size in microseconds.
+#[must_use]
+pub fn hop_function(slide: i64, size: i64) -> ScalarUDF {
     let signature = Signature::any(1, Volatility::Immutable);
-    let function = HopStarts { kind: WindowSize::of(kind), signature };
-    ScalarUDF::new_from_impl(function).call(vec![time])
+    ScalarUDF::new_from_impl(HopStarts { kind: WindowSize { slide, size }, signature })
+}
+
+/// Returns the arguments of [`hop_function`], if that has made the function.
+#[must_use]
+pub fn slide_and_size(function: &ScalarUDF) -> Option<(i64, i64)> {
+    let function: &HopStarts = function.inner().downcast_ref()?;
+    Some((function.kind.slide, function.kind.size))
 }
 
 /// If a call is one of [`hop_starts`], returns its time and the size of its windows.

@@ -412,6 +412,7 @@ impl Meta {
             MetaCommand::Tier { group, change } => self.change_tier(index, group, change),
             MetaCommand::Holds(change) => self.change_holds(change),
             MetaCommand::Inherit(change) => self.inherit(*change),
+            MetaCommand::StorePlan(command) => self.store_plan(&command),
             MetaCommand::Foreign(command) => self.change_foreign(command),
             MetaCommand::Access(command) => self.change_access(command),
             MetaCommand::Owned { owner, create } => self.create_owned(index, &owner, *create),

@@ -18,7 +18,8 @@
 //! version 8: count u32 | each stream with a locality: id u64 | locality
 //! version 9: count u32 | each dropped stream: id u64 | dropped_at i64 | purge_at i64
 //! version 12: optional last exempt stream u64 | policy clauses, as in `super::access`
-//! version 13: lineages, as in `super::inheritance` | deletions, as in `super::deletions`
+//! version 13: plans, as in `super::stored_plans`
+//!             | lineages, as in `super::inheritance` | deletions, as in `super::deletions`
 //!             | optional last unbound view u64 | revision, as in `super::revision`
 //!             | holds, as in `super::holds_codec`
 //! ```
@@ -140,6 +141,7 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
         encode_policy_clauses(&mut writer, &meta.access);
     }
     if VERSION_WITHOUT_REVISION < version {
+        meta.views.encode_plans(&mut writer);
         meta.views.encode_lineages(&mut writer);
         meta.deletions.encode(&mut writer);
         encode_revision(&mut writer, meta);
@@ -161,6 +163,7 @@ fn oldest_version(meta: &Meta) -> u8 {
         || meta.deletions.serial != 0
         || meta.holds.serial != 0
         || !meta.views.lineages().is_empty()
+        || !meta.views.plans().is_empty()
     {
         VERSION
     } else if meta.last_exempt_stream.is_some() || meta.access.uses_row_security() {
@@ -248,6 +251,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         decode_policy_clauses(&mut reader, Arc::make_mut(&mut meta.access))?;
     }
     if VERSION_WITHOUT_REVISION < version {
+        meta.views.decode_plans(&mut reader)?;
         meta.views.decode_lineages(&mut reader)?;
         meta.deletions = Deletions::decode(&mut reader)?;
         meta.last_unbound_view = reader.flag()?.then(|| reader.u64().map(ViewId)).transpose()?;

@@ -44,6 +44,7 @@
 //! kind 40, deletion of a transaction: as in `deletions`
 //! kind 45, holds:   a change, as in `holds_codec`
 //! kind 52, inherit: as in `inheritance`
+//! kind 58, store plan: as in `stored_plans`
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -68,6 +69,7 @@ use super::members::{Addresses, Locality, MemberState, Registration};
 use super::names::{check_producer_name, check_schema_name, check_table_name};
 use super::rename::RenameView;
 use super::revision::{GuardedKind, Revision};
+use super::stored_plans::StorePlan;
 use super::tier::TierChange;
 use super::view_codec::{decode_view_definition, encode_view_definition};
 use crate::codec::{Malformed, Reader, Writer};
@@ -318,6 +320,8 @@ pub enum MetaCommand {
     Holds(HoldChange),
     /// Deletes events or replaces a fold, and lets folds keep their history.
     Inherit(Box<Inheritance>),
+    /// Stores the plan of a dataflow.
+    StorePlan(StorePlan),
     /// Changes the tiered files of a partition.
     Tier {
         /// The partition's group.
@@ -382,6 +386,7 @@ const KIND_GUARDED: u8 = 39;
 const KIND_DELETION: u8 = 40;
 const KIND_HOLDS: u8 = 45;
 const KIND_INHERIT: u8 = 52;
+const KIND_STORE_PLAN: u8 = 58;
 
 impl MetaCommand {
     /// Returns true if the command needs a [`MetaCommand::Guarded`] around it.
@@ -498,6 +503,7 @@ impl MetaCommand {
             MetaCommand::IndexView { .. } => KIND_INDEX_VIEW,
             MetaCommand::Holds(_) => KIND_HOLDS,
             MetaCommand::Inherit(_) => KIND_INHERIT,
+            MetaCommand::StorePlan(_) => KIND_STORE_PLAN,
             MetaCommand::Foreign(_) => KIND_FOREIGN,
             MetaCommand::Tier { .. } => KIND_TIER,
         }
@@ -543,6 +549,7 @@ impl MetaCommand {
             MetaCommand::Foreign(command) => command.encode(writer),
             MetaCommand::Holds(change) => change.encode(writer),
             MetaCommand::Inherit(change) => change.encode(writer),
+            MetaCommand::StorePlan(command) => command.encode(writer),
             MetaCommand::Access(command) => encode_access_command(writer, command),
             MetaCommand::Guarded { seen, change } => encode_guarded(writer, *seen, change),
             MetaCommand::Owned { owner, create } => {
@@ -684,6 +691,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         KIND_FOREIGN => MetaCommand::Foreign(ForeignCommand::decode(&mut reader)?),
         KIND_HOLDS => MetaCommand::Holds(HoldChange::decode(&mut reader)?),
         KIND_INHERIT => MetaCommand::Inherit(Box::new(Inheritance::decode(&mut reader)?)),
+        KIND_STORE_PLAN => MetaCommand::StorePlan(StorePlan::decode(&mut reader)?),
         KIND_INDEX_VIEW => {
             let name = reader.text()?.to_owned();
             MetaCommand::IndexView { name, change: IndexChange::decode(&mut reader)? }

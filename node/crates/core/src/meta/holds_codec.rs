@@ -188,12 +188,12 @@ impl CopyId {
 }
 
 impl InputVersion {
-    fn encode(self, writer: &mut Writer) {
+    pub(super) fn encode(self, writer: &mut Writer) {
         writer.u64(self.newest_view);
         writer.u64(self.schemas);
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<InputVersion, Malformed> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<InputVersion, Malformed> {
         Ok(InputVersion { newest_view: reader.u64()?, schemas: reader.u64()? })
     }
 }

@@ -30,7 +30,7 @@
 //! | modules | subject |
 //! |---|---|
 //! | [`command`], `alter`, `rename`, `revision`, `admission`, [`outcome`] | log entries, their validation and their results |
-//! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, `foreign`, `tier`, [`holds`], `histories`, [`members`], [`access`] | the state and its transitions |
+//! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, `stored_plans`, `foreign`, `tier`, [`holds`], `histories`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
@@ -64,6 +64,7 @@ mod rename;
 mod revision;
 mod schema_codec;
 mod schemas;
+mod stored_plans;
 mod tier;
 pub mod version;
 pub mod view_codec;
@@ -90,6 +91,7 @@ pub use plan::{NodeReport, plan};
 pub use rename::RenameView;
 pub use revision::{GuardedKind, Revision};
 pub use schemas::SCHEMAS_MAX;
+pub use stored_plans::StorePlan;
 pub use tier::{TierCatalog, TierChange, TieredFile};
 pub use version::{
     ClusterVersionTooLow, DATAFLOWS, FEDERATION, KAFKA, KEEPS_HISTORY, POSTGRES_DIALECT,

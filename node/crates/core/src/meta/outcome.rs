@@ -228,6 +228,8 @@ pub enum MetaOutcome {
     ForeignRefused(ForeignRefusal),
     /// The indexes of a view were changed.
     ViewIndexed,
+    /// The plan of a dataflow was stored.
+    ViewPlanned,
     /// A hold was confirmed, events were released, or flushed copies were recorded.
     HoldsChanged,
     /// A deletion would build a view again that includes released events; nothing changed.

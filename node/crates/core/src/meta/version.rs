@@ -101,6 +101,9 @@ const WATERMARKS: u32 = 11;
 /// From this version on, a fold keeps its history through a `DELETE` and when it gains a measure.
 pub const INHERITED_STATE: u32 = 11;
 
+/// From this version on, the catalog stores the plans of dataflows.
+pub const STORED_PLANS: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -209,6 +212,7 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         }
         MetaCommand::Holds(_) => ("hold or release events", DATAFLOW_HISTORY),
         MetaCommand::Inherit(_) => ("keep the history of a changed view", INHERITED_STATE),
+        MetaCommand::StorePlan(_) => ("store the plan of a view", STORED_PLANS),
         MetaCommand::Tier { .. } => ("use tiered storage", FEDERATION),
         MetaCommand::Foreign(ForeignCommand {
             change: ForeignChange::Create(definition) | ForeignChange::Replace(definition),

@@ -276,7 +276,13 @@ pub fn encode_view(writer: &mut Writer, view: &View) {
 pub fn decode_view(reader: &mut Reader<'_>) -> Result<View, Malformed> {
     let id = ViewId(reader.u64()?);
     let created_at = Time(reader.i64()?);
-    Ok(View { id, created_at, definition: decode_view_definition(reader)?, lineage: None })
+    Ok(View {
+        id,
+        created_at,
+        definition: decode_view_definition(reader)?,
+        lineage: None,
+        plan: None,
+    })
 }
 
 fn encode_optional(writer: &mut Writer, value: Option<u64>) {

@@ -359,7 +359,7 @@ impl Views {
 
     fn begin(&mut self, definition: ViewDefinition, created_at: Time) -> Arc<View> {
         let id = ViewId(allocate_id(&mut self.next_id));
-        Arc::new(View { id, definition, created_at, lineage: None })
+        Arc::new(View { id, definition, created_at, lineage: None, plan: None })
     }
 
     /// Returns an input of the definition that does not exist. The folded stream is matched by id,

@@ -147,7 +147,7 @@ fn strain(command: &mut MetaCommand, edge: Edge) {
         MetaCommand::Tier { group, .. } => group.0 = edge.pick(&[0, u64::MAX]),
         MetaCommand::Deletion { id, .. } => id.started = edge.time(),
         MetaCommand::Foreign(command) => command.name = edge.name(),
-        MetaCommand::Holds(_) | MetaCommand::Inherit(_) => {}
+        MetaCommand::Holds(_) | MetaCommand::Inherit(_) | MetaCommand::StorePlan(_) => {}
         MetaCommand::AlterStream(alter) => strain_stream(&mut alter.definition, edge),
         MetaCommand::PurgeStream { id } => id.0 = edge.pick(&[0, u64::MAX]),
         MetaCommand::Join { name, addresses, locality, versions, .. }
@@ -222,6 +222,7 @@ fn every_admitted_command_applies_and_its_state_is_restored() {
     let guarded = MetaCommand::Guarded { seen: meta.revision(), change };
     let later = [guarded, super::deletions::prepare(1, true), super::holds::release(1)];
     let later = later.into_iter().chain([super::inheritance::first_erasure()]);
+    let later = later.chain([super::stored_plans::store(0, 1, b"plan")]);
     for command in changes_of_one_view(&mut meta).into_iter().chain(later) {
         let entry = meta.admit(&command).unwrap();
         kinds.insert(entry[1]);

@@ -283,6 +283,7 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::SchemaRefused(_)
         | MetaOutcome::ViewRenamed
         | MetaOutcome::ViewIndexed
+        | MetaOutcome::ViewPlanned
         | MetaOutcome::HoldsChanged
         | MetaOutcome::WouldLoseHistory { .. }
         | MetaOutcome::ForeignChanged { .. }

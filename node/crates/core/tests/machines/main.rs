@@ -27,6 +27,7 @@ mod routing;
 mod schemas;
 #[path = "../scripts/mod.rs"]
 mod scripts;
+mod stored_plans;
 mod timeline;
 mod transactions;
 

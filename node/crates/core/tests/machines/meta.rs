@@ -311,6 +311,7 @@ fn show_outcome(outcome: MetaOutcome) -> String {
         MetaOutcome::ViewRenamed => "renamed".into(),
         MetaOutcome::GuardOutdated => "outdated".into(),
         MetaOutcome::ViewIndexed => "indexed".into(),
+        MetaOutcome::ViewPlanned => "planned".into(),
         MetaOutcome::HoldsChanged => "holds changed".into(),
         MetaOutcome::WouldLoseHistory { view } => format!("{view} would lose its history"),
         MetaOutcome::ForeignChanged { key } => format!("{key} changed"),

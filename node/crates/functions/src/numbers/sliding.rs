@@ -29,10 +29,16 @@ pub fn rewrite(mut expr: Expr) -> Transformed<Expr> {
         && is_bounded
         && FAMILIES.iter().any(|family| function.name().starts_with(family))
     {
-        *function = Arc::new(Recomputed(Arc::clone(function)).into());
+        *function = recomputed(function);
         return Transformed::yes(expr);
     }
     Transformed::no(expr)
+}
+
+/// Returns the aggregate that computes `function` from the rows of each frame.
+#[must_use]
+pub fn recomputed(function: &Arc<AggregateUDF>) -> Arc<AggregateUDF> {
+    Arc::new(Recomputed(Arc::clone(function)).into())
 }
 
 #[derive(Debug, PartialEq, Eq, Hash)]

@@ -34,6 +34,7 @@ use crate::statements::read_only;
 use crate::statements::table::compaction::Compact;
 use crate::statements::table::guard::GuardAppends;
 use crate::statements::view::healing::HealViews;
+use crate::statements::view::stored_plans::StorePlans;
 use crate::statements::view::upgrade::CheckUpgrade;
 use crate::views::ViewCompiler;
 
@@ -143,6 +144,7 @@ pub(crate) trait Run:
     + ReadStored
     + ServeShards
     + ServeFragments
+    + StorePlans
     + Send
     + Sync
     + std::fmt::Debug

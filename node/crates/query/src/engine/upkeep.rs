@@ -110,6 +110,14 @@ impl Engine {
         self.inner.heal_views(unreadable, to_review)
     }
 
+    /// Stores the plan of each dataflow that has none for its present inputs.
+    ///
+    /// # Errors
+    /// Fails if some plan cannot be stored at present. The call can be repeated.
+    pub fn store_plans(&self) -> BoxFuture<'_, Result<(), SqlError>> {
+        self.inner.store_plans()
+    }
+
     /// Checks that a maintained view can be rebuilt in PostgreSQL's dialect.
     ///
     /// # Errors

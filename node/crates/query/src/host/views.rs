@@ -5,9 +5,9 @@ use std::sync::Arc;
 use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::lineage::Lineage;
-use alluvium_core::meta::AlterStream;
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::NEWEST_VERSION;
+use alluvium_core::meta::{AlterStream, StorePlan};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewDefinition};
@@ -60,6 +60,11 @@ pub trait ViewHost: Send + Sync {
         _heir: Lineage,
         _definition: ViewDefinition,
     ) -> Result<(), HostError> {
+        Err(without_views())
+    }
+
+    /// Stores the plan of a dataflow. Does nothing if the command is outdated.
+    async fn store_plan(&self, _command: StorePlan) -> Result<(), HostError> {
         Err(without_views())
     }
 

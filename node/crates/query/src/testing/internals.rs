@@ -12,5 +12,6 @@ pub use crate::optimizer::dictionary_like::CachedLikeExpr;
 pub use crate::session::base as base_session;
 pub use crate::statements::view::history::{Deleted, Likeness, Succession};
 pub use crate::views::dataflow::reference::exact_sum::Expansion;
+pub use crate::views::dataflow::stored::reencode_plan;
 pub use crate::views::evaluate_error::{from_sql, to_sql};
 pub use crate::views::fold::lookup::{compares_parameters, value_of};

@@ -27,7 +27,7 @@ use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::index::IndexChange;
 use alluvium_core::lineage::Lineage;
 use alluvium_core::meta::access::Access;
-use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog};
+use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog, StorePlan};
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
@@ -175,6 +175,13 @@ impl MemHost {
     pub fn lag_behind(&self) {
         let catalogs = self.catalogs();
         *self.outdated.lock() = Some(catalogs);
+    }
+
+    /// Leaves the dataflows without stored plans, as releases up to cluster version 10 do.
+    pub fn forget_plans(&self) {
+        for kept in self.lock().views.values_mut() {
+            Arc::make_mut(&mut kept.entry.current).plan = None;
+        }
     }
 
     /// Makes the next read of a fold wait twice at a barrier for two: to pause, and to go on.
@@ -555,6 +562,11 @@ impl ViewHost for MemHost {
     ) -> Result<(), HostError> {
         *self.heirs.lock() = heirs;
         Err(HostError::Invalid { reason: "this host cannot derive state".into() })
+    }
+
+    async fn store_plan(&self, command: StorePlan) -> Result<(), HostError> {
+        self.lock().store_plan(&command);
+        Ok(())
     }
 
     async fn change_view(&self, name: &str, change: ViewChange) -> Result<(), HostError> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_core::index::IndexChange;
-use alluvium_core::meta::{AlterStream, RenameView, SchemaRefusal, split_table_name};
+use alluvium_core::meta::{AlterStream, RenameView, SchemaRefusal, StorePlan, split_table_name};
 
 use super::Streams;
 use crate::host::HostError;
@@ -52,6 +52,14 @@ impl Streams {
         let kept = self.views.get_mut(name).ok_or(HostError::UnknownView { name: name.into() })?;
         change.apply_to(&mut Arc::make_mut(&mut kept.entry.current).definition.options.indexes);
         Ok(())
+    }
+
+    pub(super) fn store_plan(&mut self, command: &StorePlan) {
+        for view in self.views.values_mut().map(|kept| &mut kept.entry.current) {
+            if view.id == command.view && view.next_plan_number() == command.plan.number {
+                Arc::make_mut(view).plan = Some(command.plan.clone());
+            }
+        }
     }
 
     pub(super) fn rename_view(&mut self, rename: &RenameView) {

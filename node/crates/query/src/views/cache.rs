@@ -21,6 +21,8 @@ pub(super) struct Cache<T> {
 struct Entry<T> {
     /// It changes within a generation with its indexes, or if a table that it reads is altered.
     definition: ViewDefinition,
+    /// It changes when a plan is stored.
+    next_plan_number: u32,
     inputs: Inputs,
     compiled: Arc<T>,
 }
@@ -48,7 +50,9 @@ impl<T> Cache<T> {
         let inputs = inputs(view, streams, views);
         let entries = self.entries.lock();
         let entry = entries.get(&view.id)?;
-        let is_valid = entry.inputs == inputs && entry.definition == view.definition;
+        let is_valid = entry.inputs == inputs
+            && entry.definition == view.definition
+            && entry.next_plan_number == view.next_plan_number();
         is_valid.then(|| Arc::clone(&entry.compiled))
     }
 
@@ -65,6 +69,7 @@ impl<T> Cache<T> {
         let known: BTreeSet<ViewId> = generations.map(|view| view.id).collect();
         let entry = Entry {
             definition: view.definition.clone(),
+            next_plan_number: view.next_plan_number(),
             inputs: inputs(view, streams, views),
             compiled,
         };

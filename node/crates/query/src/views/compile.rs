@@ -30,6 +30,7 @@ use futures::FutureExt;
 
 use super::cache::Cache;
 use super::dataflow::inline::{self, Inlined};
+use super::dataflow::stored::{PlanToStore, Planner};
 use super::dataflow::{clock, temporal};
 use super::fold::maintained_part::{self, MaintainedPart};
 use super::fold::row_wise::RowWise;
@@ -38,7 +39,6 @@ use crate::output;
 use crate::scan::table::visible;
 use crate::session::{self, EngineError, EngineOptions};
 use crate::views::analysis::{self, Shape};
-use crate::views::dataflow;
 use crate::views::evaluate_error;
 use crate::views::explain::{self, ExplainRow};
 use crate::views::placeholder::{Placeholder, PlaceholderKind, stored_scan};
@@ -68,6 +68,8 @@ type NamedTable = (String, Arc<dyn TableProvider>);
 /// A definition to compile and the catalogs to resolve it against.
 struct Task<'a> {
     definition: &'a ViewDefinition,
+    /// The generation that has the definition, if that is in the catalog.
+    generation: Option<&'a View>,
     catalog: &'a StreamCatalog,
     /// The streams for the views that the definition reads.
     below: &'a StreamCatalog,
@@ -90,6 +92,8 @@ pub struct CompiledView {
     pub maintained: Option<Maintained>,
     /// The dataflow that maintains the whole query. Such a view has no `maintained` part.
     pub(crate) dataflow: Option<Arc<DataflowPlan>>,
+    /// Set for a dataflow in the catalog that lacks a stored plan for its present inputs.
+    pub(crate) plan_to_store: Option<PlanToStore>,
     /// The output schema.
     pub schema: SchemaRef,
     /// The sorted, distinct names of the streams and views that the view reads.
@@ -182,7 +186,7 @@ impl ViewCompiler {
         catalog: &StreamCatalog,
         (below, views): (&StreamCatalog, &ViewCatalog),
     ) -> Result<Arc<CompiledView>, SqlError> {
-        self.inner.compile(&Task { definition, catalog, below, views, depth: 0 })
+        self.inner.compile(&Task { definition, generation: None, catalog, below, views, depth: 0 })
     }
 
     /// Compiles a view from the catalog, caching the result.
@@ -195,7 +199,14 @@ impl ViewCompiler {
         catalog: &StreamCatalog,
         views: &ViewCatalog,
     ) -> Result<Arc<CompiledView>, SqlError> {
-        let task = Task { definition: &view.definition, catalog, below: catalog, views, depth: 0 };
+        let task = Task {
+            definition: &view.definition,
+            generation: Some(view),
+            catalog,
+            below: catalog,
+            views,
+            depth: 0,
+        };
         self.inner.cached(view, &task)
     }
 
@@ -325,8 +336,11 @@ impl Base {
         validation::deterministic(&whole, &task.definition.dialect)?;
         validation::ordered_limits(&whole, false)?;
         validation::ordered_windows(&whole, false)?;
-        let dataflow =
-            dataflow::plan(state, whole, views, &task.definition.options).map_err(or_plain_view)?;
+        // A stored plan calls the functions of PostgreSQL's dialect.
+        let generation = task.generation.filter(|_| task.definition.dialect != Dialect::Original);
+        let options = &task.definition.options;
+        let planner = Planner { state, query: &whole, views: &views, options };
+        let (dataflow, plan_to_store) = planner.plan(generation).map_err(or_plain_view)?;
         let plan = stored_scan(query.schema(), dataflow.graph.output.schema(), &dataflow.order)?;
         let (part, query) = (Some(query.clone()), query.clone());
         Ok(CompiledView {
@@ -337,6 +351,7 @@ impl Base {
             is_outdated: false,
             plan: Arc::new(ReadPlan { plan, rows: None, part, query }),
             dataflow: Some(Arc::new(dataflow)),
+            plan_to_store,
         })
     }
 
@@ -352,7 +367,8 @@ impl Base {
         let entry = task.views.get(name);
         let view = &entry.ok_or_else(|| SqlError::unknown_stream(name, [].into_iter()))?.current;
         let (definition, depth) = (&view.definition, task.depth + 1);
-        let below = Task { definition, catalog: task.below, depth, ..*task };
+        let generation = Some(view.as_ref());
+        let below = Task { definition, generation, catalog: task.below, depth, ..*task };
         Ok((Arc::clone(view), self.cached(view, &below)?))
     }
 
@@ -474,6 +490,7 @@ impl Base {
         Ok(CompiledView {
             maintained: Some(maintained),
             dataflow: None,
+            plan_to_store: None,
             schema,
             reads,
             explanation,
@@ -506,6 +523,7 @@ fn at_read(plan: LogicalPlan, reads: Vec<String>) -> CompiledView {
         reads,
         explanation: explain::finishing(&plan),
         dataflow: None,
+        plan_to_store: None,
         is_outdated: false,
         plan: Arc::new(ReadPlan { query: plan.clone(), plan, rows: None, part: None }),
     }

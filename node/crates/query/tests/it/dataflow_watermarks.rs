@@ -243,7 +243,8 @@ async fn freeing_changes_no_result_and_steps_do_not_show() {
 async fn is_caught(fault: Fault) -> bool {
     for (number, query) in (0..).zip(QUERIES) {
         for variant in 0..4 {
-            let case = AssertUnwindSafe(check_with(Shape::new(query, 0), 4 * number + variant, fault));
+            let case =
+                AssertUnwindSafe(check_with(Shape::new(query, 0), 4 * number + variant, fault));
             if case.catch_unwind().await.is_err() {
                 return true;
             }

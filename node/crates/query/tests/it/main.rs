@@ -57,6 +57,7 @@ mod slt;
 mod snapshots;
 mod sources;
 mod statements;
+mod stored_plans;
 mod tables;
 mod time_numbers;
 mod transactions;

@@ -14,6 +14,7 @@ use crate::world::World;
 /// Alters `s` as an older release does with one statement: the queries of its views stay, and so
 /// does the state of the named dataflows.
 async fn alter_as_released(world: &World, changes: Vec<SchemaChange>, dataflows: &[&str]) {
+    world.host.forget_plans();
     let stream = Arc::clone(&world.host.catalog()["s"]);
     let old = &stream.definition.schema;
     let schema = changes.into_iter().fold(old.clone(), |schema, one| schema.altered(one).unwrap());

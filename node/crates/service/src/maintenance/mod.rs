@@ -5,6 +5,7 @@
 pub mod compaction;
 pub mod erasure;
 pub mod log_reclaim;
+pub mod stored_plans;
 pub mod view_healing;
 pub mod view_upgrade;
 
@@ -23,6 +24,7 @@ pub fn start(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &Handle) {
     node.query_runtime.spawn(compaction::run(node.clone(), dataflows.clone()));
     node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
     node.query_runtime.spawn(flush_reports::run(node.clone()));
+    node.query_runtime.spawn(stored_plans::run(node.clone()));
     node.query_runtime.spawn(view_healing::run(node.clone()));
     node.query_runtime.spawn(view_upgrade::run(node.clone()));
     node.query_runtime.spawn(connector::run(node.clone()));

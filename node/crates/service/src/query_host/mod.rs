@@ -29,7 +29,7 @@ use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::{ROW_SECURITY, VIEW_BINDINGS};
 use alluvium_core::meta::{
     AlterStream, DroppedStream, Inheritance, KEEPS_HISTORY, MetaCommand, MetaOutcome,
-    POSTGRES_DIALECT, RenameView, Revision, SchemaCatalog, TableKind,
+    POSTGRES_DIALECT, RenameView, Revision, SchemaCatalog, StorePlan, TableKind,
 };
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::transaction::{Activity, Holder};
@@ -250,6 +250,7 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         | MetaOutcome::SchemaDropped
         | MetaOutcome::ViewRenamed
         | MetaOutcome::ViewIndexed
+        | MetaOutcome::ViewPlanned
         | MetaOutcome::HoldsChanged
         | MetaOutcome::ForeignChanged { .. }
         | MetaOutcome::TierChanged { .. }
@@ -447,6 +448,10 @@ impl ViewHost for NodeHost {
         let created_at = self.cluster.clock().physical();
         let change = Inheritance::Replace { heir, definition, created_at };
         self.change_views(MetaCommand::Inherit(Box::new(change))).await
+    }
+
+    async fn store_plan(&self, command: StorePlan) -> Result<(), HostError> {
+        self.change_views(MetaCommand::StorePlan(command)).await
     }
 
     fn live_peers(&self) -> Vec<NodeId> {

@@ -5,7 +5,7 @@
 //! catalog, until it has the same [`Binding`], the same columns and the same state as before. A
 //! change for which no such text exists is refused.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
@@ -14,11 +14,9 @@ use alluvium_core::schema::{HIDDEN_COLUMNS, SchemaChange, StreamSchema};
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_sql::error::SqlError;
-use alluvium_sql::tree::{PlanTree, Tree};
-use datafusion::common::tree_node::TreeNodeRecursion;
-use datafusion::logical_expr::Expr;
 
 use crate::views::binding::{Binding, MASKED_NAME};
+use crate::views::dataflow::stored::named_columns;
 use crate::views::{CompiledView, ViewCompiler, query_text};
 
 /// Compiles the variants of views against the catalog as it is before a change.
@@ -204,7 +202,7 @@ impl Binder {
         compiled: &CompiledView,
         stream: &Stream,
     ) -> Result<Vec<usize>, SqlError> {
-        let named = column_names(compiled)?;
+        let named = named_columns(compiled.plan.query())?;
         let mut read = Vec::new();
         for (index, column) in stream.definition.schema.own_columns().iter().enumerate() {
             if named.contains(&column.name) && self.reads_column(view, stream, index)? {
@@ -265,7 +263,7 @@ fn through_subquery(
     stream: &Stream,
     mut columns: Vec<(&str, &str)>,
 ) -> Result<String, SqlError> {
-    let named = column_names(compiled)?;
+    let named = named_columns(compiled.plan.query())?;
     let hidden = HIDDEN_COLUMNS.into_iter().filter(|name| named.contains(*name));
     columns.extend(hidden.map(|name| (name, name)));
     query_text::through_subquery(&view.definition.query, &stream.definition.name, &columns)
@@ -305,18 +303,4 @@ fn names(view: &CompiledView) -> Vec<String> {
 /// Returns the fingerprint of a fold. That of a dataflow may change while it has its events.
 fn layout(view: &CompiledView) -> Option<u64> {
     view.maintained.as_ref().map(|part| part.definition.fingerprint)
-}
-
-/// Returns the names of all columns that a view's expressions refer to, in whichever table.
-fn column_names(view: &CompiledView) -> Result<BTreeSet<String>, SqlError> {
-    let mut names = BTreeSet::new();
-    let mut note = |expr: &Expr| {
-        if let Expr::Column(column) | Expr::OuterReferenceColumn(_, column) = expr {
-            names.insert(column.name.clone());
-        }
-        Ok(TreeNodeRecursion::Continue)
-    };
-    let query = view.plan.query();
-    query.visit_all(|node| node.visit_expressions(|expr| expr.apply(&mut note)))?;
-    Ok(names)
 }

@@ -9,6 +9,7 @@ pub(crate) mod healing;
 pub mod history;
 mod maintenance;
 mod measures;
+pub(crate) mod stored_plans;
 pub(crate) mod upgrade;
 
 use alluvium_core::index::IndexColumn;
@@ -175,6 +176,9 @@ pub(crate) async fn create_view(
     done.notices.extend(notices);
     let owner = context.caller.owner();
     context.host.create_view(definition, if_not_exists, or_replace, owner).await?;
+    if compiled.dataflow.is_some() {
+        done.notices.extend(Box::pin(stored_plans::store_new(context, &name)).await);
+    }
     Ok(done)
 }
 
@@ -224,7 +228,9 @@ async fn change(
             "\"{name}\" has no state of its own: it is computed at read time"
         )));
     }
-    let (tag, notices) = match change {
+    let is_replanned =
+        matches!(change, ViewChange::Rebuild) && entry.current.definition.options.dataflow;
+    let (tag, mut notices) = match change {
         ViewChange::Rebuild => {
             let known = context.compiled_view(name)?;
             (
@@ -242,6 +248,9 @@ async fn change(
         }
     };
     context.host.change_view(name, change).await?;
+    if is_replanned {
+        notices.extend(Box::pin(stored_plans::store_new(context, name)).await);
+    }
     Ok(QueryResult { notices, ..QueryResult::done(tag) })
 }
 

@@ -51,15 +51,17 @@ pub(crate) fn check_dependants(
 ) -> Result<(), SqlError> {
     let mut trial = BTreeMap::clone(views);
     if let Some(entry) = trial.get_mut(&upgraded.definition.name) {
-        entry.current = Arc::new(upgraded);
+        entry.current = Arc::new(View { plan: None, ..upgraded });
     }
     let (trial, compiler, catalog) =
         (Arc::new(trial), context.compiler.for_trial(), context.host.catalog());
     for (name, entry) in views.iter() {
         let view = &entry.current;
+        // The trial keeps the id of the changed view, so a stored plan would seem to fit still.
+        let unplanned = View { plan: None, ..View::clone(view) };
         if view.definition.reads.iter().any(|read| views.contains_key(read))
             && context.compiler.compiled(view, &catalog, views).is_ok()
-            && let Err(error) = compiler.compiled(view, &catalog, &trial)
+            && let Err(error) = compiler.compiled(&unplanned, &catalog, &trial)
         {
             return Err(error.into_invalid(&format!("view \"{name}\" would fail")));
         }

@@ -97,7 +97,15 @@ impl Bounds {
         };
         let is_constant = !matches!(node.operator, Operator::Source(_) | Operator::Timer(_))
             && inputs.iter().all(|input| input.is_constant);
-        self.nodes.push(NodeBounds { lags, coalesced, is_constant, is_finite, state, order_lag: None, as_of_keys });
+        self.nodes.push(NodeBounds {
+            lags,
+            coalesced,
+            is_constant,
+            is_finite,
+            state,
+            order_lag: None,
+            as_of_keys,
+        });
     }
 
     pub fn project(&mut self, output: &Edge, input: &Edge, exprs: &[Expr], columns: &DFSchema) {

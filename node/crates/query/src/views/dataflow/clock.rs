@@ -59,12 +59,7 @@ pub(super) fn bind(query: LogicalPlan, time: &SharedTime) -> Result<LogicalPlan>
         let Some(clock) = call.func.inner().downcast_ref::<Clock>() else {
             return Ok(Transformed::no(expr));
         };
-        let function = ScalarUDF::from(ViewClock {
-            name: call.name().to_owned(),
-            result: clock.result.clone(),
-            time: Arc::clone(time),
-            signature: Signature::nullary(Volatility::Volatile),
-        });
+        let function = ViewClock::function(call.name(), clock.result.clone(), time);
         Ok(Transformed::yes(function.call(Vec::new())))
     };
     let bound =
@@ -73,6 +68,13 @@ pub(super) fn bind(query: LogicalPlan, time: &SharedTime) -> Result<LogicalPlan>
 }
 
 impl ViewClock {
+    /// Returns the clock with this name, which reads `time`.
+    pub fn function(name: &str, result: DataType, time: &SharedTime) -> ScalarUDF {
+        let signature = Signature::nullary(Volatility::Volatile);
+        let time = Arc::clone(time);
+        ScalarUDF::from(ViewClock { name: name.to_owned(), result, time, signature })
+    }
+
     /// Returns the clock that an expression calls, if it is such a call.
     pub fn of(expr: &Expr) -> Option<&ViewClock> {
         let Expr::ScalarFunction(call) = expr else { return None };

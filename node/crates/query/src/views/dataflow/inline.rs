@@ -30,7 +30,7 @@ pub(crate) struct Inlined {
 }
 
 /// The views that a query reads, directly or through others.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct ViewsRead {
     /// The generation of each reference.
     pub(crate) generations: Vec<ViewId>,

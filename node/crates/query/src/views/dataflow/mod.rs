@@ -4,7 +4,8 @@
 //! its nodes, with the help of `tables`, `joins` (with `bands`), `aggregates`, `windows` and
 //! `timers` (with `clock`). `bounds` (with `lags`, `row_times`, `sorted_windows` and `as_of`)
 //! derives what the horizon frees, and `horizon`, `sessions` and `repeats` plan what only a view
-//! with one has. `temporal` has the joins with `FOR SYSTEM_TIME AS OF`.
+//! with one has. `temporal` has the joins with `FOR SYSTEM_TIME AS OF`. `stored` keeps the optimized
+//! plan for the catalog, and is the entry.
 
 mod added_columns;
 mod aggregates;
@@ -27,6 +28,7 @@ mod row_times;
 mod sessions;
 mod shards;
 mod sorted_windows;
+pub(crate) mod stored;
 pub(crate) mod tables;
 pub(crate) mod temporal;
 mod text_fingerprint;
@@ -55,14 +57,19 @@ pub(crate) use self::builder::column_of;
 pub(crate) use self::lower::options_of;
 pub(crate) use self::windows::function_of;
 
-/// Plans a query that reads nothing but streams and the views with a horizon among `views`.
-pub(crate) fn plan(
+/// The plans to lower: that of a query, and those of the views with a horizon that it reads.
+struct Optimized {
+    query: LogicalPlan,
+    views: ViewsRead,
+}
+
+/// Optimizes a query that reads nothing but streams and the views with a horizon among `views`.
+fn optimize_all(
     state: &SessionState,
     query: LogicalPlan,
     mut views: ViewsRead,
     options: &ViewOptions,
-) -> Result<DataflowPlan, SqlError> {
-    let names = Vec::from_iter(query.schema().fields().iter().map(|field| field.name().clone()));
+) -> Result<Optimized, SqlError> {
     if options.sharding.is_some() {
         check_shardable(&query)?;
         views.with_horizon.values().try_for_each(|below| check_shardable(&below.query))?;
@@ -70,11 +77,21 @@ pub(crate) fn plan(
     for below in views.with_horizon.values_mut() {
         below.query = optimize(state, below.query.clone(), &below.view.definition.options)?;
     }
-    let optimized = optimize(state, query, options)?;
-    let lower = |query: &LogicalPlan| lowered(state, query, &names, &views, options);
-    let Some(Sharding { shards, .. }) = options.sharding else { return lower(&optimized) };
+    Ok(Optimized { query: optimize(state, query, options)?, views })
+}
+
+/// Lowers a plan for each shard.
+fn lower_shards(
+    state: &SessionState,
+    optimized: &Optimized,
+    names: &[String],
+    options: &ViewOptions,
+) -> Result<DataflowPlan, SqlError> {
+    let Optimized { query: optimized, views } = optimized;
+    let lower = |query: &LogicalPlan| lowered(state, query, names, views, options);
+    let Some(Sharding { shards, .. }) = options.sharding else { return lower(optimized) };
     let of = |shard| {
-        let plan = lower(&shards::shard_of(&optimized, shard, shards)?)?;
+        let plan = lower(&shards::shard_of(optimized, shard, shards)?)?;
         Ok::<_, SqlError>(DataflowPlan { shard, ..plan })
     };
     let others = (1..shards).map(|shard| of(shard).map(Arc::new)).collect::<Result<_, _>>()?;

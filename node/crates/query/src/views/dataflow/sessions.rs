@@ -39,6 +39,21 @@ struct SessionEnd {
     signature: Signature,
 }
 
+fn end_function(name: &'static str, gap: i64) -> WindowUDF {
+    let signature = Signature::any(2, Volatility::Immutable);
+    WindowUDF::new_from_impl(SessionEnd { name, gap, signature })
+}
+
+/// Returns the function for the end of a session that has this name.
+pub(super) fn session_end(name: &str, gap: i64) -> Option<WindowUDF> {
+    [FIRST, LAST].into_iter().find(|end| *end == name).map(|end| end_function(end, gap))
+}
+
+/// Returns the gap of a function for the end of a session.
+pub(super) fn gap_of(function: &WindowUDF) -> Option<i64> {
+    function.inner().downcast_ref::<SessionEnd>().map(|end| end.gap)
+}
+
 /// Rewrites the aggregates that group by one session.
 pub(super) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan, SqlError> {
     let rewritten = plan.rewrite_all_up(|node| {
@@ -74,8 +89,7 @@ fn with_sessions(aggregate: &Aggregate) -> Result<Option<LogicalPlan>, SqlError>
     }
 
     let end = |name: &'static str| {
-        let signature = Signature::any(2, Volatility::Immutable);
-        let function = WindowUDF::new_from_impl(SessionEnd { name, gap, signature });
+        let function = end_function(name, gap);
         let call = function.call(vec![ident(TIME), lit(gap)]).partition_by(partition.clone());
         call.order_by(vec![ident(TIME).sort(true, false)]).build().map(|call| call.alias(name))
     };

@@ -31,12 +31,12 @@ use crate::views::placeholder::stream_of;
 /// A temporal join in a logical plan.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct TemporalNode {
-    events: LogicalPlan,
-    table: LogicalPlan,
-    join_type: JoinType,
-    time: Expr,
-    condition: Expr,
-    schema: DFSchemaRef,
+    pub events: LogicalPlan,
+    pub table: LogicalPlan,
+    pub join_type: JoinType,
+    pub time: Expr,
+    pub condition: Expr,
+    pub schema: DFSchemaRef,
 }
 
 /// Returns true if a query has the marker of a temporal join anywhere.

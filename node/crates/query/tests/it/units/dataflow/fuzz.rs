@@ -1,10 +1,12 @@
-//! Fuzz target for the messages between a statement and a shard.
+//! Fuzz targets for the messages between a statement and a shard, and for stored plans.
 
 use alluvium_core::ids::ViewId;
 use alluvium_dataflow::feed::Update;
 use alluvium_dataflow::request::{ShardId, ShardRequest, decode_update, encode_update};
 use alluvium_views::dataflow::{KeyRange, Progress};
 use cluster_fuzz::Target;
+
+use crate::stored_plans::{reencoder, with_all_kinds};
 
 #[test]
 fn shard_request() {
@@ -25,6 +27,20 @@ fn shard_request() {
         }
         if let Ok(progress) = Progress::decode(input) {
             assert_eq!(Progress::decode(&progress.encode()), Ok(progress));
+        }
+    });
+}
+
+#[tokio::test]
+async fn stored_plan() {
+    let (world, plans) = with_all_kinds().await;
+    let reencode = reencoder(&world);
+    let seeds = Vec::from_iter(plans.iter().map(|plan| plan.to_vec()));
+    // A lookup may build DataFusion's list of functions, and a node is larger than its bytes.
+    let target = Target::new("stored_plan", env!("CARGO_MANIFEST_DIR")).heap(256, 4 << 20);
+    target.input_bytes_max(16 << 10).run(seeds, |input| {
+        if let Ok(bytes) = reencode(input) {
+            assert_eq!(reencode(&bytes), Ok(bytes.clone()));
         }
     });
 }
