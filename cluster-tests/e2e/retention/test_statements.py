@@ -32,7 +32,6 @@ class Statements(Case):
             "DELETE FROM orders WHERE id = 31",
             "BEGIN; DELETE FROM orders WHERE id = 31; COMMIT",
             "ALTER STREAM orders ALTER id DROP NOT NULL",
-            "ALTER STREAM orders RENAME cents TO price",
         ]:
             self.assertIn("accept_history_loss", node.error(statement), statement)
 
@@ -48,6 +47,9 @@ class Statements(Case):
             "ALTER VIEW paid RENAME TO settled",
             "ALTER VIEW settled RENAME TO paid",
             "ALTER STREAM sales RENAME TO orders",
+            "ALTER STREAM orders RENAME cents TO price",
+            "ALTER TABLE items RENAME shelf TO rack",
+            "ALTER STREAM orders RENAME price TO cents",
         ]:
             node.sql(statement)
             self.assert_views(node)

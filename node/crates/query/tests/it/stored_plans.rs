@@ -232,3 +232,31 @@ async fn a_plan_of_version_1_still_runs() {
     replace_plan(&world, "v", bytes).await;
     assert_eq!(world.rows("TABLE v").await, "7\n");
 }
+
+#[tokio::test]
+async fn renaming_the_columns_that_a_view_reads_keeps_its_state() {
+    let world = numbers().await;
+    let script = "CREATE TABLE t (k BIGINT PRIMARY KEY, label TEXT);
+        INSERT INTO t VALUES (0, 'zero'), (1, 'one');
+        CREATE VIEW large AS SELECT k, n FROM s WHERE n > 1;
+        CREATE MATERIALIZED VIEW joined AS
+            SELECT label, max(n) AS m FROM large JOIN t USING (k) GROUP BY label;
+        CREATE MATERIALIZED VIEW whole WITH (dataflow = true) AS SELECT k, n FROM s;
+        TABLE joined; TABLE whole";
+    world.script(script).await;
+    for view in ["joined", "whole"] {
+        mark(&world.host.store_of(view));
+    }
+    world.host.retain("s", Offset(3)).unwrap();
+
+    // The columns of the stream swap their names.
+    let script = "ALTER STREAM s RENAME k TO spare, RENAME n TO k, RENAME spare TO n;
+        ALTER TABLE t RENAME label TO title;
+        INSERT INTO s (n, k) VALUES (0, 5)";
+    world.script(script).await;
+    assert_eq!(world.rows("SELECT * FROM joined ORDER BY m").await, "zero,5\none,7\n");
+    assert_eq!(world.rows("SELECT n FROM whole WHERE k = 0 ORDER BY n").await, "1\n5\n");
+    for view in ["joined", "whole"] {
+        assert!(is_marked(&world.host.store_of(view)), "{view}");
+    }
+}
