@@ -32,6 +32,11 @@ async fn one_customer_is_erased_from_folds() -> Result<()> {
 }
 
 #[tokio::test]
+async fn one_customer_is_erased_from_dataflows() -> Result<()> {
+    run(&["unittest", "retention.test_dataflow_erasure"]).await
+}
+
+#[tokio::test]
 async fn a_fold_gains_a_measure() -> Result<()> {
     run(&["unittest", "retention.test_measures"]).await
 }

@@ -22,6 +22,7 @@ use crate::meta::access::{
     AccessCommand, Granted, Object, Policy, PolicyClauses, Privilege, Quota, QuotaChanges,
     Verifiers,
 };
+use crate::meta::erasures::Erasure;
 use crate::meta::holds::{CopyId, FlushedCopy, HoldChange, InputVersion};
 use crate::meta::{Addresses, AlterStream, Deletion, DeletionStep, MemberState, Meta, MetaCommand};
 use crate::meta::{ForeignChange, ForeignCommand, Inheritance, TierChange, TieredFile};
@@ -125,6 +126,7 @@ fn meta_commands() -> Vec<MetaCommand> {
         deletion(),
         erasure(),
         store_plan(),
+        dataflow_erasure(),
         MetaCommand::CreateStream { definition: table(), if_not_exists: false, created_at: at },
         MetaCommand::IndexView { name: "totals".into(), change: IndexChange::Create(index()) },
         MetaCommand::RebuildView { name: "totals".into(), created_at: at },
@@ -228,6 +230,22 @@ fn erasure() -> MetaCommand {
         late_measures: [(1, Time(2))].into(),
     });
     MetaCommand::Inherit(Box::new(Inheritance::Delete { heirs: heirs.into(), alter: None }))
+}
+
+/// Returns a `DELETE` that a dataflow follows in its state.
+fn dataflow_erasure() -> MetaCommand {
+    let MetaCommand::AlterStream(alter) = alter() else { unreachable!("it alters a stream") };
+    let cut = Frontier([(PartitionNumber(0), Offset(7))].into());
+    let erasure = Erasure {
+        id: 5,
+        stream: StreamId(1),
+        counted: cut.clone(),
+        cut,
+        sources: [(0, vec![1])].into(),
+        keys: [[9; 32]].into(),
+    };
+    let erasures = [(ViewId(1), erasure)].into();
+    MetaCommand::Inherit(Box::new(Inheritance::Erase { erasures, heirs: Vec::new(), alter }))
 }
 
 /// Returns a change to the first stream, with every part of a schema's encoding.

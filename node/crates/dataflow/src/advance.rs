@@ -99,6 +99,8 @@ impl Stepper<'_> {
         let temporal = Box::pin(temporal).await?;
         let mut size = StepSize::new(self.dataflows.step_events_max);
         loop {
+            state = Box::pin(self.erase(state, &pins)).await?;
+
             // Deferred work comes first. After it, a step takes events and moves to the time.
             let mut progress = state.progress.clone().unwrap_or_default();
             let mut ranges = None;
@@ -220,17 +222,7 @@ impl Stepper<'_> {
             events = found;
         }
 
-        let bytes_max = bytes_left.min(permit.bytes);
-        let limits = Limits {
-            bytes_max,
-            slice_bytes: size.slice_bytes(count, bytes_max).min(self.dataflows.slice_bytes_max),
-            is_smallest: size.is_smallest,
-            // From this version on, no release that knows state by its text can open it.
-            writes_subtotals: GRAPH_FINGERPRINTS <= self.host.cluster_version(),
-            stop: Arc::clone(&state.stop),
-            mutant: self.dataflows.mutant,
-            sweep_mutant: self.dataflows.sweep_mutant,
-        };
+        let limits = self.limits(&state, size, count, bytes_left.min(permit.bytes));
         let plan = Arc::clone(self.plan);
         let dataflows = Arc::clone(&self.dataflows);
         blocking(move || {
@@ -241,8 +233,28 @@ impl Stepper<'_> {
         .await
     }
 
+    /// Returns the limits of a step of `count` events.
+    pub(crate) fn limits(
+        &self,
+        state: &State,
+        size: StepSize,
+        count: u64,
+        bytes_max: usize,
+    ) -> Limits {
+        Limits {
+            bytes_max,
+            slice_bytes: size.slice_bytes(count, bytes_max).min(self.dataflows.slice_bytes_max),
+            is_smallest: size.is_smallest,
+            // From this version on, no release that knows state by its text can open it.
+            writes_subtotals: GRAPH_FINGERPRINTS <= self.host.cluster_version(),
+            stop: Arc::clone(&state.stop),
+            mutant: self.dataflows.mutant,
+            sweep_mutant: self.dataflows.sweep_mutant,
+        }
+    }
+
     /// Returns one batch for each source, or `None` if they take more than `bytes_left`.
-    async fn events(
+    pub(crate) async fn events(
         &self,
         ranges: &Ranges,
         progress: &mut Progress,
@@ -293,7 +305,7 @@ impl Stepper<'_> {
         Ok(Some(batches))
     }
 
-    fn reason(&self, error: &StepError) -> String {
+    pub(crate) fn reason(&self, error: &StepError) -> String {
         match error {
             StepError::TooLarge => format!(
                 "a window function or aggregate must read more rows at once than fit into the {} \

@@ -24,6 +24,9 @@ const ORIGINS_PAUSE: Duration = Duration::from_millis(20);
 /// The number of those checks, which together outlast a failover.
 const ORIGINS_CHECKS_MAX: u32 = 500;
 
+/// The longest time for which opening a copy waits for the newest catalog.
+const CATALOG_WAIT_MAX: Duration = Duration::from_secs(2);
+
 impl Stepper<'_> {
     /// Returns the view's history, if it has one.
     pub(crate) fn history(&self) -> Result<Option<Arc<History>>, SqlError> {
@@ -66,6 +69,10 @@ impl Stepper<'_> {
         if state.progress_of(self.plan).is_some() || state.change_indexes(self.plan) {
             return self.open(state).await;
         }
+
+        // A node that was away must not read events that a `DELETE` has blanked meanwhile. Without
+        // a majority of the catalog, it goes on with what it knows.
+        let _ = tokio::time::timeout(CATALOG_WAIT_MAX, self.host.refresh_catalog()).await;
 
         // First choice: the stored state.
         let freshness = Freshness::AtLeast(Vec::new());
@@ -123,6 +130,9 @@ impl Stepper<'_> {
     pub(crate) fn obstacle(&self, progress: &Progress, pins: &Pins) -> Option<&'static str> {
         if is_far_ahead(progress, self.time) {
             return Some("is ahead of the clock, which was set back");
+        }
+        if self.has_missed_erasure(progress) {
+            return Some("has missed a DELETE");
         }
         let is_behind = is_overtaken(progress, pins) || !has_events_from(pins, &progress.frontiers);
         let is_behind = is_behind || self.plan.has_lost_versions(progress, pins);

@@ -8,6 +8,7 @@ use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog};
 use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::HashKey;
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -35,6 +36,9 @@ pub trait DataflowHost: Send + Sync {
 
     /// Waits until this node's catalog has every change that was made before the call.
     async fn refresh_catalog(&self) -> Result<(), SqlError>;
+
+    /// Returns the function with which the keys of erasures are hashed.
+    fn hash_key(&self) -> HashKey;
 
     /// Returns the other nodes that are alive.
     fn live_peers(&self) -> Vec<NodeId>;

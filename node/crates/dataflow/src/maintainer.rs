@@ -112,10 +112,12 @@ impl Maintainer<'_> {
             return Err(changed(view));
         }
         let stepper = self.stepper(view, plan)?;
-        let (state, progress) = match stepper.history()? {
+        let (mut state, progress) = match stepper.history()? {
             Some(_) => stepper.open_with_history(state).boxed().await?,
             None => stepper.open(state).await?,
         };
+        // An erasure changes the rows although the frontiers stay, so the copy must advance again.
+        state.is_readable &= self.has_erased(view, &progress);
         if !is_open {
             let view = view.definition.name.as_str();
             let stored = !progress.usage.is_empty();
@@ -136,6 +138,7 @@ impl Maintainer<'_> {
             let progress = state.progress_of(plan).filter(|_| state.is_readable);
             let progress =
                 progress.filter(|progress| time <= progress.time && !is_far_ahead(progress, time));
+            let progress = progress.filter(|progress| self.has_erased(view, progress));
             progress.is_some_and(|progress| {
                 plan.streams.iter().all(|stream| {
                     let mut pins = pins[&stream.id].1.iter();

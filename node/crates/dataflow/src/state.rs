@@ -9,7 +9,8 @@ use std::sync::atomic::Ordering;
 
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
-    self, IndexWork, Limits, Progress, StepError, Stepped, StoredFingerprint, Writes, index_slice,
+    self, IndexWork, Limits, Progress, StepError, Stepped, Stored, StoredFingerprint, Writes,
+    index_slice,
 };
 use arrow::array::RecordBatch;
 use bytes::Bytes;
@@ -107,6 +108,8 @@ impl State {
         let empty = || Progress { fingerprint: plan.fingerprint, ..Progress::default() };
         let mut progress = progress.unwrap_or_else(empty);
         progress.set_indexes(&plan.graph.indexes);
+        // Nothing records whether the files have been rewritten since the last erasure.
+        self.status().has_leftovers |= progress.erased != 0;
         self.status().progress.clone_from(&progress);
         self.progress = Some(progress);
         Ok(())
@@ -148,6 +151,25 @@ impl State {
         self.progress = Some(progress);
         self.is_readable = was_readable;
         Ok(())
+    }
+
+    /// Stores the writes that `work` computes from an open state, and returns its other result. The
+    /// rows change although the frontiers do not, so the subscriptions end.
+    pub(super) fn rewrite<T>(
+        &mut self,
+        plan: &DataflowPlan,
+        work: impl FnOnce(&dyn Stored, &mut Progress) -> Result<(Writes, T), StepError>,
+    ) -> Result<T, StepError> {
+        let mut progress = self.progress.clone().ok_or(StepError::Stopped)?;
+        let (writes, result) = work(&*self.store, &mut progress)?;
+
+        // If the write fails, only the store knows whether it had an effect.
+        self.close();
+        self.feed = Feed::default();
+        self.write(plan, &writes, &progress)?;
+        self.status().progress.clone_from(&progress);
+        self.progress = Some(progress);
+        Ok(result)
     }
 
     fn write(

@@ -115,6 +115,9 @@ impl Stepper<'_> {
         let mut response = in_time(asked).await?;
         let first = in_time(response.try_next()).await?.unwrap_or_default();
         let progress = Progress::decode(&first).map_err(SqlError::unavailable)?;
+        if self.lacks_counted_events(&progress) {
+            return Err(SqlError::unavailable("its state lacks events that DELETE has hidden"));
+        }
         match self.obstacle(&progress, pins) {
             Some(obstacle) => Err(SqlError::unavailable(format!("its state {obstacle}"))),
             None => Ok(response),

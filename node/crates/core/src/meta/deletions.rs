@@ -300,7 +300,7 @@ impl Meta {
             let schema = &mut Arc::make_mut(stream).definition.schema;
             *schema = schema.clone().with_history(history);
             if has_views {
-                self.views.start_over(stream.id, &stream.definition.name);
+                self.views.start_over(stream.id, &stream.definition.name, &BTreeSet::new());
             }
         }
     }

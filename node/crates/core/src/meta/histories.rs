@@ -66,9 +66,12 @@ impl Meta {
         Arc::new(holds)
     }
 
-    /// Returns the refusal of a deletion from a stream, if a view over it cannot be built again.
+    /// Returns the refusal of a deletion from a stream, if a view over it can neither be built
+    /// again nor has an erasure for it.
     pub(super) fn refuse_deletion(&self, stream: StreamId) -> Option<MetaOutcome> {
-        let view = self.holds.irreplaceable_over(stream, self.views()).pop()?;
+        let erasing = self.erasing_views(stream);
+        let views = self.holds.irreplaceable_over(stream, self.views());
+        let view = views.into_iter().rfind(|view| !erasing.contains(&view.id))?;
         Some(MetaOutcome::WouldLoseHistory { view: view.definition.name.clone() })
     }
 
@@ -166,12 +169,13 @@ impl Meta {
         let Some(history) = history.filter(|history| history.version == copy.version) else {
             return;
         };
-        let flushed = &mut Arc::make_mut(history).flushed;
+        let history = Arc::make_mut(history);
         if copy.positions.is_empty() {
-            flushed.remove(&copy.id);
+            history.flushed.remove(&copy.id);
         } else {
-            flushed.insert(copy.id, copy.positions);
+            history.flushed.insert(copy.id, copy.positions);
         }
+        history.forget_erasures();
     }
 
     /// Returns true if a generation includes released events, and a view below it was replaced.
@@ -219,7 +223,11 @@ impl Meta {
 
         let tables = tables.iter().map(|table| table.id).collect();
         let holders = self.holders_of(view);
-        Some(History { origins, tables, version, awaits_rebuild, holders, flushed })
+        let erasures = known.map(|known| known.erasures.clone()).unwrap_or_default();
+        let mut history =
+            History { origins, tables, version, awaits_rebuild, holders, flushed, erasures };
+        history.forget_erasures();
+        Some(history)
     }
 
     fn holders_of(&self, view: &View) -> BTreeSet<CopyId> {

@@ -20,6 +20,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::erasures::Erasures;
 use crate::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use crate::stream::{Frontier, Stream};
 use crate::view::{View, ViewEntry};
@@ -60,6 +61,8 @@ pub struct History {
     pub holders: BTreeSet<CopyId>,
     /// The position of each flushed copy. It omits the streams that the plan does not read.
     pub flushed: BTreeMap<CopyId, Positions>,
+    /// The `DELETE`s that its state must follow.
+    pub erasures: Erasures,
 }
 
 /// One node's copy of one shard. A view without shards has only shard 0.

@@ -14,10 +14,12 @@
 //!            | list of (view u64 | history)
 //! history:   origins: positions | tables: list of u64 | version | awaits rebuild flag
 //!            | holders: list of copy | flushed: list of (copy | positions)
+//!            | erasures, as in `super::erasures`
 //! ```
 
 use std::sync::Arc;
 
+use super::erasures::Erasures;
 use super::holds::{
     CopyId, FlushedCopy, HeldStream, History, HoldChange, Holds, InputVersion, Positions,
 };
@@ -157,6 +159,7 @@ impl History {
             copy.encode(writer);
             encode_positions(writer, positions);
         }
+        self.erasures.encode(writer);
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<History, Malformed> {
@@ -172,6 +175,7 @@ impl History {
         for _ in 0..reader.count(ITEM_BYTES_MIN)? {
             history.flushed.insert(CopyId::decode(reader)?, decode_positions(reader)?);
         }
+        history.erasures = Erasures::decode(reader)?;
         Ok(history)
     }
 }
@@ -198,7 +202,7 @@ impl InputVersion {
     }
 }
 
-fn encode_frontier(writer: &mut Writer, frontier: &Frontier) {
+pub(super) fn encode_frontier(writer: &mut Writer, frontier: &Frontier) {
     writer.count(frontier.0.len());
     for (partition, offset) in &frontier.0 {
         writer.u32(partition.0);
@@ -206,7 +210,7 @@ fn encode_frontier(writer: &mut Writer, frontier: &Frontier) {
     }
 }
 
-fn decode_frontier(reader: &mut Reader<'_>) -> Result<Frontier, Malformed> {
+pub(super) fn decode_frontier(reader: &mut Reader<'_>) -> Result<Frontier, Malformed> {
     let mut frontier = Frontier::default();
     for _ in 0..reader.count(ITEM_BYTES_MIN)? {
         frontier.0.insert(PartitionNumber(reader.u32()?), Offset(reader.u64()?));

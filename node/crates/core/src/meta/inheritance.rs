@@ -9,12 +9,14 @@
 //! command: 1 u8, delete  | list of lineage | 0 u8, or: 1 u8 | alter stream, as in kind 31,
 //!                                                  or: 2 u8 | alter stream, as in kind 37
 //!          2 u8, replace | lineage | created_at i64 | view definition
+//!          3 u8, erase   | command, as in `super::erasures` | as after the kind of a delete
 //! state:   list of (view id u64 | lineage)
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::erasures::{Erasure, decode_erasures, encode_erasures};
 use super::view_codec::{decode_view_definition, encode_view_definition};
 use super::views::{CreateView, Views};
 use super::{AlterStream, Meta, MetaOutcome};
@@ -26,6 +28,7 @@ use crate::view::{View, ViewDefinition, ViewEntry};
 
 const KIND_DELETE: u8 = 1;
 const KIND_REPLACE: u8 = 2;
+const KIND_ERASE: u8 = 3;
 
 const NO_ALTER: u8 = 0;
 const ALTER: u8 = 1;
@@ -52,6 +55,15 @@ pub enum Inheritance {
         /// Its creation time.
         created_at: Time,
     },
+    /// Like [`Inheritance::Delete`], except that some dataflows keep their generations.
+    Erase {
+        /// What each of those does to its state.
+        erasures: BTreeMap<ViewId, Erasure>,
+        /// The lineage of each new generation of a fold.
+        heirs: Vec<Lineage>,
+        /// The change that records the deleted events, even if there are none.
+        alter: AlterStream,
+    },
 }
 
 impl Inheritance {
@@ -59,14 +71,12 @@ impl Inheritance {
         match self {
             Inheritance::Delete { heirs, alter } => {
                 writer.u8(KIND_DELETE);
-                writer.count(heirs.len());
-                heirs.iter().for_each(|heir| heir.encode(writer));
-                writer.u8(match alter {
-                    None => NO_ALTER,
-                    Some(alter) if alter.former_queries.is_empty() => ALTER,
-                    Some(_) => ALTER_WITH_FORMER,
-                });
-                alter.iter().for_each(|alter| alter.encode(writer));
+                encode_delete(writer, heirs, alter.as_ref());
+            }
+            Inheritance::Erase { erasures, heirs, alter } => {
+                writer.u8(KIND_ERASE);
+                encode_erasures(writer, erasures);
+                encode_delete(writer, heirs, Some(alter));
             }
             Inheritance::Replace { heir, definition, created_at } => {
                 writer.u8(KIND_REPLACE);
@@ -81,11 +91,15 @@ impl Inheritance {
         let at = reader.position();
         match reader.u8()? {
             KIND_DELETE => {
-                let mut heirs = Vec::new();
-                for _ in 0..reader.count(LINEAGE_BYTES_MIN)? {
-                    heirs.push(Lineage::decode(reader)?);
-                }
+                let heirs = decode_heirs(reader)?;
                 Ok(Inheritance::Delete { heirs, alter: decode_alter(reader)? })
+            }
+            KIND_ERASE => {
+                let erasures = decode_erasures(reader)?;
+                let heirs = decode_heirs(reader)?;
+                let missing = || Malformed::inconsistent("an erasure changes no stream");
+                let alter = decode_alter(reader)?.ok_or_else(missing)?;
+                Ok(Inheritance::Erase { erasures, heirs, alter })
             }
             KIND_REPLACE => {
                 let heir = Lineage::decode(reader)?;
@@ -96,6 +110,21 @@ impl Inheritance {
             found => Err(Malformed::Unknown { what: "inheritance", found: found.into(), at }),
         }
     }
+}
+
+fn encode_delete(writer: &mut Writer, heirs: &[Lineage], alter: Option<&AlterStream>) {
+    writer.count(heirs.len());
+    heirs.iter().for_each(|heir| heir.encode(writer));
+    writer.u8(match alter {
+        None => NO_ALTER,
+        Some(alter) if alter.former_queries.is_empty() => ALTER,
+        Some(_) => ALTER_WITH_FORMER,
+    });
+    alter.iter().for_each(|alter| alter.encode(writer));
+}
+
+fn decode_heirs(reader: &mut Reader<'_>) -> Result<Vec<Lineage>, Malformed> {
+    (0..reader.count(LINEAGE_BYTES_MIN)?).map(|_| Lineage::decode(reader)).collect()
 }
 
 fn decode_alter(reader: &mut Reader<'_>) -> Result<Option<AlterStream>, Malformed> {
@@ -112,13 +141,14 @@ impl Meta {
     pub(super) fn inherit(&mut self, change: Inheritance) -> MetaOutcome {
         match change {
             Inheritance::Delete { heirs, alter } => self.delete_with_heirs(heirs, alter.as_ref()),
+            Inheritance::Erase { erasures, heirs, alter } => self.erase(erasures, heirs, &alter),
             Inheritance::Replace { heir, definition, created_at } => {
                 self.replace_with_heir(heir, definition, created_at)
             }
         }
     }
 
-    fn delete_with_heirs(
+    pub(super) fn delete_with_heirs(
         &mut self,
         heirs: Vec<Lineage>,
         alter: Option<&AlterStream>,

@@ -45,6 +45,7 @@ pub mod command;
 pub mod definition;
 mod deletions;
 mod dropped;
+pub mod erasures;
 mod exemption;
 mod foreign;
 mod foreign_codec;

@@ -320,8 +320,9 @@ impl Views {
         }
     }
 
-    /// Replaces each generation whose state includes the events of a stream with an empty one.
-    pub fn start_over(&mut self, stream: StreamId, name: &str) {
+    /// Replaces each generation whose state includes the events of a stream with an empty one,
+    /// unless it is `kept`.
+    pub fn start_over(&mut self, stream: StreamId, name: &str, kept: &BTreeSet<ViewId>) {
         let includes = |view: &&Arc<View>| {
             let ViewDefinition { folds, options, reads, .. } = &view.definition;
             *folds == Some(stream)
@@ -329,7 +330,7 @@ impl Views {
         };
         let all = self.entries.values().flat_map(generations);
         let outdated: BTreeSet<ViewId> = all.filter(includes).map(|view| view.id).collect();
-        self.renew(&outdated);
+        self.renew(&(&outdated - kept));
     }
 
     /// Gives some generations new ids, and so empty state.

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, Index, NodeId, Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::meta::erasures::Erasure;
 use alluvium_core::meta::holds::{
     CopyId, FlushedCopy, HoldChange, InputVersion, OwnedPartition, OwnerStep, Positions,
 };
 use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::meta::{
-    Addresses, AlterStream, DeletionStep, MemberState, Meta, MetaCommand, MetaOutcome, Revision,
+    Addresses, AlterStream, DeletionStep, Inheritance, MemberState, Meta, MetaCommand, MetaOutcome,
+    Revision,
 };
 use alluvium_core::partition::{Command, Partition};
 use alluvium_core::replica::Machine;
@@ -266,6 +268,52 @@ fn a_deletion_and_a_release_exclude_each_other() {
 }
 
 #[test]
+fn an_erasure_is_kept_until_every_holder_has_flushed_it() {
+    let mut meta = cluster();
+    let view = create_confirmed(&mut meta, "s", dataflow());
+    flush(&mut meta, 20, |_| true);
+    assert!(releases(&mut meta, 20));
+
+    let mut events = DeletedEvents::default();
+    events.add(PARTITION, Vec::from_iter(std::iter::once(Offset(25)..Offset(26))));
+    let MetaCommand::AlterStream(alter) = alter(&meta, SchemaChange::Delete(events)) else {
+        unreachable!()
+    };
+    let erase = |id: u64| {
+        let erasure = Erasure {
+            id,
+            stream: STREAM,
+            cut: Frontier::default(),
+            counted: Frontier([(PARTITION, Offset(26))].into()),
+            sources: [(0, vec![2])].into(),
+            keys: [[9; 32]].into(),
+        };
+        let erasures = [(view, erasure)].into();
+        let erase = Inheritance::Erase { erasures, heirs: Vec::new(), alter: alter.clone() };
+        MetaCommand::Inherit(Box::new(erase))
+    };
+    let bytes = |text: &str| text.replace('l', "00000000w").replace('w', "000000").replace(' ', "");
+    let rest = format!("01w 00w 1al 01l 01w 0000 01w 0200 01w {}", "09".repeat(32));
+    assert!(hex(&erase(7).encode()).contains(&bytes(&format!("03 01w 01l 07l 00w {rest} 00w 01"))));
+
+    // The view keeps its generation, and the cut moves to the events that remain.
+    assert_eq!(apply(&mut meta, &erase(7)), MetaOutcome::StreamAltered);
+    assert_eq!(current(&meta), view);
+    let pending = bytes(&format!("07l 00l 01w 01l 01w 01w 07l 01w 00w 14l {rest}"));
+    assert!(hex(&meta.checkpoint()).ends_with(&pending));
+
+    // Another statement with the same change of the stream is no retry.
+    assert_eq!(apply(&mut meta, &erase(7)), MetaOutcome::NothingToDo);
+    assert_eq!(apply(&mut meta, &erase(8)), MetaOutcome::AlterOutdated { name: "s".into() });
+
+    flush(&mut meta, 30, |node| node != 4);
+    assert_eq!(meta.holds().history(view).unwrap().erasures.after(0).count(), 1);
+    assert!(!releases(&mut meta, 30));
+    flush(&mut meta, 30, |_| true);
+    assert!(hex(&meta.checkpoint()).ends_with(&bytes("07l 07l 01w 01l 01w 00w")));
+}
+
+#[test]
 fn a_node_stays_until_others_have_its_state() {
     let mut meta = cluster();
     create_confirmed(&mut meta, "s", dataflow());
@@ -338,7 +386,7 @@ fn the_commands_and_the_state_of_holds_have_fixed_bytes() {
     let streams = "01w 01l 01l 01w 00w 0al";
     let holders = "03w 02l 00w 03l 00w 04l 00w";
     let flushed = "01w 02l 00w 01w 01l 01w 00w 14l";
-    let history = format!("01w 01l 01w 00w 0al 00w 00l 00l 00 {holders} {flushed}");
+    let history = format!("01w 01l 01w 00w 0al 00w 00l 00l 00 {holders} {flushed} 00l 00l 00w 00w");
     assert!(hex(&meta.checkpoint()).ends_with(&bytes(&format!("01l {streams} 01w 01l {history}"))));
 
     let mut partition = Partition::default();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use alluvium_base::crypto::sha256;
 use alluvium_core::ids::{NodeId, ViewId};
 use alluvium_core::meta::holds::{Holds, Positions};
 use alluvium_core::stream::{Stream, StreamCatalog};
@@ -16,6 +17,7 @@ use alluvium_dataflow::ranges::Pins;
 use alluvium_dataflow::rows::Batches;
 use alluvium_dataflow::shards::Shards;
 use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::HashKey;
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -56,6 +58,8 @@ impl Maintain for Context {
         async move {
             let plan = self.dataflow_of(view)?.of_shard(shard)?;
             let progress = self.maintainer().stored_progress(view, &plan).await?;
+            // The catalog forgets an erasure once every holder has reported its copy.
+            let progress = progress.filter(|it| self.maintainer().has_erased(view, it));
             Ok(progress.unwrap_or_default().frontiers)
         }
         .boxed()
@@ -82,6 +86,10 @@ impl DataflowHost for Context {
 
     async fn refresh_catalog(&self) -> Result<(), SqlError> {
         Ok(self.host.catch_up().await?)
+    }
+
+    fn hash_key(&self) -> HashKey {
+        sha256
     }
 
     fn live_peers(&self) -> Vec<NodeId> {

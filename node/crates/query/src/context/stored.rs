@@ -102,6 +102,13 @@ impl StoredRows {
         self.rows.plan.graph.reads_time() || self.rows.plan.graph.has_idle_after()
     }
 
+    /// Returns true if a `DELETE` may have changed the rows at the same frontiers.
+    #[must_use]
+    pub fn has_erasures(&self, host: &dyn Host) -> bool {
+        let Some(holds) = host.view_holds() else { return false };
+        holds.history(self.id()).is_some_and(|history| history.erasures.newest != 0)
+    }
+
     /// Returns the columns of each order in which the rows are stored.
     #[must_use]
     pub fn orders(&self) -> Vec<Vec<usize>> {

@@ -1,10 +1,12 @@
 //! The part of the host interface that reads and manages the state of materialized views.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::ids::NodeId;
-use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::lineage::Lineage;
+use alluvium_core::meta::erasures::Erasure;
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::meta::{AlterStream, StorePlan};
@@ -50,6 +52,16 @@ pub trait ViewHost: Send + Sync {
         &self,
         _heirs: Vec<Lineage>,
         _alter: Option<AlterStream>,
+    ) -> Result<(), HostError> {
+        Err(without_views())
+    }
+
+    /// Like [`ViewHost::delete_with_heirs`], and lets some dataflows erase rows from their state.
+    async fn delete_with_erasures(
+        &self,
+        _erasures: BTreeMap<ViewId, Erasure>,
+        _heirs: Vec<Lineage>,
+        _alter: AlterStream,
     ) -> Result<(), HostError> {
         Err(without_views())
     }

@@ -21,7 +21,7 @@ const SCHEMA: &str = "
     CREATE TABLE t (k INT PRIMARY KEY, label TEXT)";
 
 /// Between them, these have each kind of node and each origin of a function.
-const VIEWS: [&str; 17] = [
+const VIEWS: [&str; 18] = [
     "AS SELECT k, price * 1.5 AS p, -x AS y, upper(name) || '!' AS u, doc ->> 'a' AS a FROM s \
      WHERE name ILIKE 'a%b_' AND n IN (1, 2, 3, 4) AND x IS NOT NULL",
     "AS SELECT CASE WHEN n > 1 THEN 'a' END AS c, coalesce(n, 0)::TEXT AS m, ARRAY[1, 2] AS l, \
@@ -46,6 +46,7 @@ const VIEWS: [&str; 17] = [
     "WITH (final_after = '1 minute') AS SELECT session(at, INTERVAL '1 hour') AS w, count(*) AS c \
      FROM s GROUP BY w",
     "WITH (shards = 2) AS SELECT k, n, label FROM s JOIN t USING (k)",
+    "AS SELECT c, label FROM v15 JOIN t ON c = k",
 ];
 
 /// Returns a world with views of all kinds, and their stored plans.

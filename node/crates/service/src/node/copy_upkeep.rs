@@ -134,7 +134,10 @@ impl CopyUpkeep {
             return Due::After(POLL_INTERVAL);
         }
         let progress = &status.progress;
-        if !progress.index_work.is_empty() {
+        let holds = Arc::clone(&self.node.cluster.known().holds);
+        let history = holds.history(assignment.view.id);
+        let lacks_erasure = history.is_some_and(|it| progress.erased < it.erasures.newest);
+        if lacks_erasure || !progress.index_work.is_empty() {
             return Due::After(URGENT_INTERVAL);
         }
 

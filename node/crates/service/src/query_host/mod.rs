@@ -20,11 +20,12 @@ use std::time::Duration;
 
 use alluvium_connectors::{Connectors, TierClient};
 use alluvium_core::ids::NodeId;
-use alluvium_core::ids::{Offset, StreamId};
+use alluvium_core::ids::{Offset, StreamId, ViewId};
 use alluvium_core::index::IndexChange;
 use alluvium_core::lineage::Lineage;
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
+use alluvium_core::meta::erasures::Erasure;
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::{ROW_SECURITY, VIEW_BINDINGS};
 use alluvium_core::meta::{
@@ -437,6 +438,16 @@ impl ViewHost for NodeHost {
         alter: Option<AlterStream>,
     ) -> Result<(), HostError> {
         let change = Inheritance::Delete { heirs, alter };
+        self.change_views(MetaCommand::Inherit(Box::new(change))).await
+    }
+
+    async fn delete_with_erasures(
+        &self,
+        erasures: BTreeMap<ViewId, Erasure>,
+        heirs: Vec<Lineage>,
+        alter: AlterStream,
+    ) -> Result<(), HostError> {
+        let change = Inheritance::Erase { erasures, heirs, alter };
         self.change_views(MetaCommand::Inherit(Box::new(change))).await
     }
 

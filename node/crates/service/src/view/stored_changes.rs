@@ -81,7 +81,8 @@ impl Subscription<'_> {
             if generation.is_some_and(|it| it != self.rows.id()) {
                 return Err(End::Failed(ViewAccessError::Replaced { view }));
             }
-            if !frontiers.values().eq([frontier]) || self.rows.reads_time() {
+            let has_erasures = self.rows.has_erasures(engine.host().as_ref());
+            if !frontiers.values().eq([frontier]) || self.rows.reads_time() || has_erasures {
                 return Err(End::Failed(ViewAccessError::Forgotten { view }));
             }
         }

@@ -184,6 +184,19 @@ impl Call {
         }
     }
 
+    /// Returns true if the state cannot follow a retraction.
+    pub(super) fn forgets(&self) -> bool {
+        matches!(self.method, Method::Folded | Method::First { forgets: true, .. })
+    }
+
+    /// Returns the columns of the input of which the state may have values as they are.
+    pub(super) fn kept_arguments(&self) -> Range<usize> {
+        let keeps_values = self.grows_with_values()
+            || first_in_order(&self.call.aggregate).is_some()
+            || matches!(self.call.aggregate, Aggregate::Model(_));
+        if keeps_values { self.arguments.clone() } else { Range::default() }
+    }
+
     /// Applies the changes, and returns the state of each slot.
     ///
     /// A method that keeps its state in the group's entry consumes it from the front of the slot's

@@ -82,6 +82,41 @@ impl Group {
         1 + self.calls.len() as u16
     }
 
+    pub(super) fn key_count(&self) -> usize {
+        self.keys.keys.len()
+    }
+
+    /// Returns true if some aggregate cannot follow a retraction.
+    pub(super) fn forgets(&self) -> bool {
+        self.calls.iter().any(Call::forgets)
+    }
+
+    /// Returns the columns of the input of which some aggregate may have values as they are.
+    pub(super) fn kept_arguments(&self) -> impl Iterator<Item = usize> {
+        self.calls.iter().flat_map(Call::kept_arguments)
+    }
+
+    /// Returns the changes that retract the groups with these keys and entries, and the number of
+    /// those that are quarantined instead.
+    pub(super) fn retractions(
+        &self,
+        entries: &[(Vec<u8>, Vec<u8>)],
+    ) -> Result<(Changes, i64), StepError> {
+        let mut rows = Vec::new();
+        let mut quarantined = 0;
+        for (key, entry) in entries {
+            let malformed = || StorageError("the entry of a group is malformed".into());
+            match decode(entry).ok_or_else(malformed)?.1 {
+                Report::Absent => {}
+                Report::Row(rest) => rows.push([&key[..], &rest[..]].concat()),
+                Report::Quarantined(_) => quarantined += 1,
+            }
+        }
+        let weights = vec![-1; rows.len()];
+        let rows = self.output.decode(rows.iter().map(Vec::as_slice))?;
+        Ok((Changes { rows, weights }, quarantined))
+    }
+
     /// Applies the changes of the input, and returns those of the result.
     pub(super) fn apply(
         &self,

@@ -77,11 +77,11 @@ pub enum UnpairedRows {
 #[derive(Debug)]
 pub struct JoinInput {
     /// The number of leading columns that the result shows. The others are computed keys.
-    width: usize,
-    unpaired: UnpairedRows,
+    pub(super) width: usize,
+    pub(super) unpaired: UnpairedRows,
     keys: KeyCodec,
     /// Encodes a row so that it begins with its join key.
-    rows: RowCodec,
+    pub(super) rows: RowCodec,
 }
 
 /// A join on equal keys and a further condition.

@@ -32,6 +32,7 @@
 //! 6. `key_widths` finds state that older releases have falsified.
 //! 7. `watermark` lets late events expire, and `expiry` (with `lifetime`, `trim`, `outlet` and
 //!    `schedule`) acts on what no other event can change.
+//! 8. `erasure` (with `erasure_trace` and `encoded_length`) removes the rows of deleted events.
 
 mod added_columns;
 mod band;
@@ -42,6 +43,9 @@ mod codec;
 mod context;
 mod counts;
 mod deferred;
+mod encoded_length;
+mod erasure;
+mod erasure_trace;
 mod expiry;
 mod fingerprint;
 mod graph;
@@ -78,6 +82,8 @@ pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
 pub use self::context::{Limits, Mutant, StepError, SweepMutant};
+pub use self::erasure::{Eraser, ErasureCursor, HashKey, finish_erasure, key_hashes};
+pub use self::erasure_trace::Obstacle;
 pub use self::expiry::Expiry;
 pub use self::fingerprint::StoredFingerprint;
 pub use self::graph::{Graph, Node, NodeId, Operator};

@@ -10,6 +10,7 @@
 //!                   | loading: list of (stream u64 | partition u32 | next offset u64)
 //! | from version 3: deferred: list of node u32 | has time flag | time i64
 //! | from version 4: marks, which only a view with a horizon has
+//! | from version 5: erased u64
 //! ```
 //!
 //! Version 2 is written whenever it suffices, so that the release which knows no other can go on
@@ -25,7 +26,7 @@ use alluvium_core::time::Time;
 use super::index_work::IndexWork;
 use super::watermark::Marks;
 
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 
 /// The state of a dataflow besides that of its operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +58,8 @@ pub struct Progress {
     pub time: Option<Time>,
     /// The watermarks, if the graph has a horizon.
     pub marks: Marks,
+    /// The id of the newest erasure that the state has had, or 0.
+    pub erased: u64,
 }
 
 /// The size of some state.
@@ -92,9 +95,10 @@ impl Progress {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        let has_marks = self.marks != Marks::default();
+        let has_erased = self.erased != 0;
+        let has_marks = has_erased || self.marks != Marks::default();
         let needs_version_3 = has_marks || !self.deferred.is_empty() || self.time.is_some();
-        writer.u8(2 + u8::from(needs_version_3) + u8::from(has_marks));
+        writer.u8(2 + u8::from(needs_version_3) + u8::from(has_marks) + u8::from(has_erased));
         writer.u64(self.fingerprint);
         writer.i64(self.rows);
         writer.i64(self.quarantined);
@@ -133,6 +137,9 @@ impl Progress {
         }
         if has_marks {
             self.marks.encode(&mut writer);
+        }
+        if has_erased {
+            writer.u64(self.erased);
         }
         writer.finish().into()
     }
@@ -179,6 +186,9 @@ impl Progress {
         if 4 <= version {
             progress.marks = Marks::decode(&mut reader)?;
         }
+        if 5 <= version {
+            progress.erased = reader.u64()?;
+        }
         reader.end().map(|()| progress)
     }
 }
@@ -219,7 +229,12 @@ mod tests {
         let progress = Progress { deferred: [4].into(), time: Some(Time(1_000_000)), ..progress };
         assert_eq!(Progress::decode(&third).as_ref(), Ok(&progress));
         assert_eq!(progress.encode(), third);
-        for bytes in [bytes, second, third] {
+        // Empty marks are a count, three absent times, two times and an empty list.
+        let fifth = [&[5], &third[1..], &[0; 55][..], &8_u64.to_le_bytes()[..]].concat();
+        let progress = Progress { erased: 8, ..progress };
+        assert_eq!(Progress::decode(&fifth).as_ref(), Ok(&progress));
+        assert_eq!(progress.encode(), fifth);
+        for bytes in [bytes, second, third, fifth] {
             assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
         }
     }

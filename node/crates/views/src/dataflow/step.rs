@@ -8,6 +8,7 @@ use arrow::array::RecordBatch;
 use super::changes::Changes;
 use super::context::{Context, Limits, StepError};
 use super::deferred::Deferred;
+use super::erasure::Removal;
 use super::expiry::{Expiring, SWEEP};
 use super::graph::{Graph, Node, Operator};
 use super::index_work::{IndexWork, before_cursor};
@@ -42,6 +43,18 @@ pub fn step(
     progress: &mut Progress,
     limits: &Limits,
 ) -> Result<Stepped, StepError> {
+    step_with(graph, events, None, stored, progress, limits)
+}
+
+/// Runs a [`step`], which may be part of an erasure.
+pub(super) fn step_with(
+    graph: &Graph,
+    events: &[RecordBatch],
+    removal: Option<&Removal<'_>>,
+    stored: &dyn Stored,
+    progress: &mut Progress,
+    limits: &Limits,
+) -> Result<Stepped, StepError> {
     let is_first = progress.usage.is_empty();
     progress.usage.resize(graph.nodes.len() + 1, Usage::default());
     let mut context = Context::new(limits);
@@ -53,6 +66,8 @@ pub fn step(
     let mut outputs: Vec<Changes> = Vec::with_capacity(graph.nodes.len());
     for ((id, node), usage) in (0..OUTPUT_NODE).zip(&graph.nodes).zip(&mut progress.usage) {
         let inputs: Vec<&Changes> = node.inputs.iter().map(|input| &outputs[*input]).collect();
+        let revised = removal.map(|it| it.inputs(id.into(), &inputs)).transpose()?;
+        let inputs = revised.as_ref().map_or(inputs, |revised| revised.iter().collect());
         // Unchanged inputs give an unchanged output. The first step runs every operator anyway,
         // because an aggregate without keys has a row even for an empty input.
         let is_resumed = resumed == Some(id) && id != SWEEP;
@@ -63,7 +78,8 @@ pub fn step(
             None => is_first || has_input || inputs.is_empty() || node.operator.reads_time(),
         };
         if !is_due {
-            outputs.push(expiring.released(id, &node.schema));
+            let removed = removal.and_then(|it| it.output(id.into()));
+            outputs.push(removed.unwrap_or_else(|| expiring.released(id, &node.schema)));
             continue;
         }
         let mut spaces: Vec<Space<'_>> =
@@ -133,35 +149,42 @@ pub fn step(
     }
     let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
 
-    // Apply the changes of the last node to the stored result and to its indexes.
-    let (Some(result), Some(usage)) = (outputs.last(), progress.usage.last_mut()) else {
+    let Some(result) = outputs.last() else {
         return Ok(Stepped {
             writes,
             changes: Changes::none(graph.output.schema()),
             emitted: Vec::new(),
         });
     };
+    let revised = removal.map(|it| it.inputs(graph.nodes.len(), &[result])).transpose()?;
+    let result = revised.as_ref().map_or(result, |revised| &revised[0]);
+    let result = store_result(graph, result, stored, progress, &mut writes, context)?;
+    let emitted = outputs.iter().chain([&result]).map(Changes::len).collect();
+    let changes = if is_dropping { Changes::none(graph.output.schema()) } else { result };
+    Ok(Stepped { writes, changes, emitted })
+}
+
+/// Applies the changes of the last node to the stored result, and returns them with each row once.
+fn store_result(
+    graph: &Graph,
+    result: &Changes,
+    stored: &dyn Stored,
+    progress: &mut Progress,
+    writes: &mut Writes,
+    mut context: Context<'_>,
+) -> Result<Changes, StepError> {
+    let usage = &mut progress.usage[graph.nodes.len()];
     let mut rows = Space::new(stored, OUTPUT_NODE, ROWS_PART);
     let result = graph.output.apply(result, &mut rows)?;
-    context.spend(rows.finish(&mut writes, usage))?;
-    apply_to_indexes(
-        graph,
-        &result,
-        stored,
-        &progress.index_work,
-        &mut writes,
-        usage,
-        &mut context,
-    )?;
+    context.spend(rows.finish(writes, usage))?;
+    apply_to_indexes(graph, &result, stored, &progress.index_work, writes, usage, &mut context)?;
     progress.rows += result.weights.iter().sum::<i64>();
 
     // Count the rows that have entered or left the quarantine.
     progress.quarantined += context.quarantined.values().sum::<i64>();
     let reasons = count_reasons(stored, context.quarantined, progress.quarantined)?;
-    reasons.finish(&mut writes, usage);
-    let emitted = outputs.iter().chain([&result]).map(Changes::len).collect();
-    let changes = if is_dropping { Changes::none(graph.output.schema()) } else { result };
-    Ok(Stepped { writes, changes, emitted })
+    reasons.finish(writes, usage);
+    Ok(result)
 }
 
 /// Applies changes of the result to its indexes, as far as those are built.

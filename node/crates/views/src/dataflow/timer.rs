@@ -67,7 +67,7 @@ pub struct Timer {
     comparison: Comparison,
     threshold: Threshold,
     values: KeyCodec,
-    rows: RowCodec,
+    pub(super) rows: RowCodec,
     output: SchemaRef,
 }
 

@@ -31,6 +31,13 @@ pub trait Evaluate: Send + Sync + Debug {
         let _ = column;
         false
     }
+
+    /// Returns some values, if the expression is known to be true only where the input column with
+    /// this name equals one of them.
+    fn required_values(&self, column: &str) -> Option<ArrayRef> {
+        let _ = column;
+        None
+    }
 }
 
 /// The failure of an expression.

@@ -3,8 +3,9 @@
 //! A query finds the offsets of the events, and a change of the stream's definition records them
 //! ([`alluvium_core::schema::DeletedEvents`]). The same change replaces the views that include the
 //! stream with empty generations, so no statement sees a deleted event in a view either. Folds that
-//! cannot be built again get [heirs](erasure) instead. In a transaction, the offsets are buffered,
-//! and the commit takes them to the catalog.
+//! cannot be built again get [heirs](erasure) instead, and such dataflows
+//! [erase rows](dataflow_erasure) from their state. In a transaction, the offsets are buffered, and
+//! the commit takes them to the catalog.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,8 +32,8 @@ use crate::host::transactions::StreamDeletion;
 use crate::host::{Freshness, HostError};
 use crate::statements::stream::alter;
 use crate::statements::transaction::commit::present;
-use crate::statements::view::dataflow_history;
 use crate::statements::view::erasure::{self, Erasure, Plan, Predicate};
+use crate::statements::view::{dataflow_erasure, dataflow_history};
 use crate::transaction::buffer::{KEY_BYTES, UNCOMMITTED, positions};
 
 /// The number of found events that are added to the ranges at once.
@@ -166,19 +167,24 @@ async fn record(
                 continue;
             }
         }
-        let Plan { heirs, notices: effects } = planned?;
-        if count == 0 && heirs.is_empty() {
+        let Plan { heirs, notices: mut effects } = planned?;
+        let has_effect = count != 0 || !heirs.is_empty();
+        let dataflows =
+            dataflow_erasure::plan(context, &stream, erasure, found, has_effect).await?;
+        effects.extend(dataflows.notices);
+        if !has_effect && dataflows.erasures.is_empty() {
             notices.extend(effects);
             return Ok(0);
         }
-        dataflow_history::check_delete(context, stream.id)?;
         let schema = stream.definition.schema.altered(SchemaChange::Delete(all))?;
         let readers =
             binder.readers(&stream.definition.name).map(|it| (it.id, it.definition.query.clone()));
         let definition = StreamDefinition { schema, ..stream.definition.clone() };
         staging::record_direct_write(context);
         let alter = alter::command(context, &stream, &binder, definition, readers.collect())?;
-        let outcome = if heirs.is_empty() {
+        let outcome = if !dataflows.erasures.is_empty() {
+            context.host.delete_with_erasures(dataflows.erasures, heirs, alter).await
+        } else if heirs.is_empty() {
             context.host.alter_stream(alter).await
         } else {
             context.host.delete_with_heirs(heirs, (count != 0).then_some(alter)).await

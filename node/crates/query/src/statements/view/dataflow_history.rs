@@ -92,12 +92,13 @@ pub(super) fn check_readers(
     Ok(notices)
 }
 
-/// Checks that every dataflow over a stream can be built again, as `DELETE` requires.
+/// Checks that every dataflow over a stream can be built again, as `DELETE` requires in a
+/// transaction.
 pub(crate) fn check_delete(context: &Context, stream: StreamId) -> Result<(), SqlError> {
     let (_, views) = context.host.catalogs();
     let Some(holds) = context.host.view_holds() else { return Ok(()) };
     let Some(view) = holds.irreplaceable_over(stream, &views).pop() else { return Ok(()) };
-    Err(refusal("DELETE", view))
+    Err(refusal("DELETE in a transaction", view))
 }
 
 /// Checks that the dataflows with deleted events keep their plans through a change of a stream.

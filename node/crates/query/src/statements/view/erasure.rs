@@ -38,7 +38,7 @@ const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// What the folds need to know of a `DELETE`.
 pub(crate) struct Erasure {
     /// The end of the stream before the statement looks for events.
-    cut: Frontier,
+    pub(super) cut: Frontier,
     /// The statement's condition, if it has one.
     predicate: Option<Predicate>,
 }
@@ -61,11 +61,11 @@ pub(crate) struct Plan {
 
 /// A condition that can be evaluated on the columns of one event.
 #[derive(Clone)]
-struct Condition {
+pub(super) struct Condition {
     /// A fold whose filter is the condition.
-    fold: Arc<Definition>,
-    filter: Arc<dyn Evaluate>,
-    columns: BTreeSet<String>,
+    pub fold: Arc<Definition>,
+    pub filter: Arc<dyn Evaluate>,
+    pub columns: BTreeSet<String>,
 }
 
 impl Erasure {
@@ -169,6 +169,16 @@ impl Erasure {
             return Err(refusal(view, &obstacle));
         }
         Ok(predicate)
+    }
+
+    /// Returns true if the statement has a condition.
+    pub(super) fn has_condition(&self) -> bool {
+        self.predicate.is_some()
+    }
+
+    /// Compiles the condition. See [`Predicate::compile`].
+    pub(super) fn condition(&self, context: &Context, stream: &Stream) -> Option<Condition> {
+        self.predicate.as_ref()?.compile(context, stream)
     }
 
     /// Returns the lineage of the generation that follows `view`.

@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod binding;
 mod dataflow_audit;
+pub(crate) mod dataflow_erasure;
 pub(crate) mod dataflow_history;
 pub(crate) mod erasure;
 pub(crate) mod healing;

@@ -14,4 +14,8 @@ impl Evaluate for Canonical {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
         Ok(canonical(&self.0.evaluate(rows)?))
     }
+
+    fn reads(&self, column: usize) -> bool {
+        self.0.reads(column)
+    }
 }

@@ -19,13 +19,13 @@ use alluvium_views::fold::{
 use arrow::array::{ArrayRef, RecordBatch, new_empty_array};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
-use datafusion::common::{Column, DFSchema, DFSchemaRef};
+use datafusion::common::{Column, DFSchema, DFSchemaRef, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::{conjunction, grouping_set_to_exprlist};
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan, when};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use datafusion::physical_expr::utils::collect_columns;
+use datafusion::physical_expr::utils::{Guarantee, LiteralGuarantee, collect_columns};
 use datafusion::physical_expr::{PhysicalExpr, expressions};
 
 use super::aggregate_calls::{Call, call_of, grouping_sets_refusal};
@@ -101,6 +101,13 @@ impl Evaluate for Physical {
 
     fn reads(&self, column: usize) -> bool {
         collect_columns(&self.0).iter().any(|read| read.index() == column)
+    }
+
+    fn required_values(&self, column: &str) -> Option<ArrayRef> {
+        let mut guarantees = LiteralGuarantee::analyze(&self.0).into_iter();
+        let own =
+            guarantees.find(|it| it.guarantee == Guarantee::In && it.column.name == column)?;
+        ScalarValue::iter_to_array(own.literals).ok()
     }
 }
 
