@@ -1,7 +1,7 @@
 """The random choices and the catalog that all functions of the generator share."""
 
 import random
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Generic, TypeVar
 
 from .catalog import Catalog, Column, Relation
@@ -26,11 +26,12 @@ class Deck(Generic[Item]):
 
 
 class Context:
-    def __init__(self, seed: int, has_policies: bool, has_history: bool) -> None:
+    def __init__(self, seed: int, without: Collection[str]) -> None:
         self.random = random.Random(seed)
         self.catalog = Catalog()
-        self.has_policies = has_policies
-        self.has_history = has_history
+        self.has_policies = "policies" not in without
+        self.has_history = "history" not in without
+        self.has_erasure = "erasure" not in without
         # The counter is not part of the catalog, so that no number repeats after a restore.
         self.counter = 1000
 

@@ -3,7 +3,7 @@
 import copy
 from collections.abc import Callable, Iterator
 
-from . import history
+from . import erasure, history
 from .context import Context
 from .definitions import aggregate_of, create_relation
 from .steps import ADMIN, Fault, Statement, Step
@@ -89,6 +89,9 @@ def expire_events(context: Context, work: Work) -> Iterator[Step]:
     if context.has_history:
         # No earlier fault may have left the dataflows holding their events for ever.
         yield Fault("expire", {"stream": history.STREAM})
+    if context.has_erasure:
+        # With any seed, the next erasure finds a fold that has a history.
+        yield Fault("expire", {"stream": erasure.STREAM})
     assert stream.era is not None
     stream.era += 1
     ours = f"ALTER STREAM {EXPIRING} SET (retention = '365 days')"

@@ -4,7 +4,7 @@ import random
 from collections.abc import Collection, Iterator, Mapping
 from typing import TypeVar
 
-from . import alterations, definitions, faults, history, upstream, writes
+from . import alterations, definitions, erasure, faults, history, upstream, writes
 from .catalog import Relation
 from .context import Context, Deck
 from .deployment import PASSWORD
@@ -29,7 +29,7 @@ WRITES_EACH = 3
 _DEFINITIONS = {**definitions.ACTIONS, **alterations.ACTIONS}
 #: The names that `--without` accepts.
 FEATURES = ["policies", "subscriptions", *writes.ACTIONS, *_DEFINITIONS, *faults.ACTIONS]
-FEATURES += ["history", "source", *upstream.ACTIONS]
+FEATURES += ["history", "erasure", "source", *upstream.ACTIONS]
 #: After this many rounds, every action has had its turn.
 ROUNDS_FOR_ALL = max(len(faults.ACTIONS), -(-len(_DEFINITIONS) // DEFINITIONS_EACH_ROUND))
 
@@ -38,7 +38,7 @@ AnyAction = TypeVar("AnyAction")
 
 class Generator:
     def __init__(self, seed: int, without: Collection[str] = ()) -> None:
-        self.context = Context(seed, "policies" not in without, "history" not in without)
+        self.context = Context(seed, without)
         self.has_subscriptions = "subscriptions" not in without
         self.writes = self._deck(writes.ACTIONS, without)
         self.definitions = self._deck(_DEFINITIONS, without)
@@ -46,6 +46,7 @@ class Generator:
         self.has_source = "source" not in without
         # These have their own random numbers, so that leaving them out changes no other step.
         self.history_random = random.Random(seed)
+        self.erasure_random = random.Random(seed)
         self.upstream_random = random.Random(seed)
         migrations = [action for name, action in upstream.ACTIONS.items() if name not in without]
         self.migrations = Deck(self.upstream_random, migrations)
@@ -80,12 +81,16 @@ class Generator:
         yield from definitions.create_join(context)
         yield from definitions.create_view_of_views(context)
         if context.has_history:
-            yield from history.set_up()
+            yield from history.set_up(self.history_random)
+        if context.has_erasure:
+            yield from erasure.set_up()
         if self.has_source:
             yield Fault("create_source")
 
     def round(self) -> Iterator[Step]:
         yield from self.faults.deal()(self.context, self._work)
+        if self.context.has_history:
+            yield history.pass_the_edge()
         yield self._comparison()
         if self.has_subscriptions:
             yield from self._subscribed_work()
@@ -97,6 +102,8 @@ class Generator:
             yield Fault("check_source")
 
     def _work(self) -> Iterator[Step]:
+        if self.context.has_erasure:
+            yield from erasure.writes(self.erasure_random)
         for number in range(DEFINITIONS_EACH_ROUND):
             if self.has_source:
                 if number % 2 == 0:
@@ -142,6 +149,8 @@ class Generator:
         readings = [Reading(ADMIN, logs, logs)]
         if self.context.has_history:
             readings += history.readings()
+        if self.context.has_erasure:
+            readings.append(erasure.reading())
         lookups = []
         for user in [ADMIN, *TENANTS]:
             for relation in catalog.relations:
