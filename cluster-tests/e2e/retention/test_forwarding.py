@@ -75,3 +75,18 @@ class Forwarding(unittest.TestCase):
         queries = [f"SELECT n FROM {view} WHERE name = md5('5')" for view in views]
         self.node_that_reads_early(queries, 1)
         self.assertEqual([self.old.sql(query) for query in queries], [[(1,)], [(1,)]])
+
+    def test_views_with_now_are_read_as_of_one_recent_instant(self) -> None:
+        # In each millisecond, one item moves from the first view to the second.
+        [(start,)] = self.old.sql("SELECT now()")
+        due = f"TIMESTAMPTZ '{start}' + {{}} * INTERVAL '1 millisecond'"
+        for view, operator in (("pending", ">"), ("passed", "<=")):
+            query = f"SELECT count(*) AS n FROM items WHERE {due.format('id')} {operator} now()"
+            self.old.sql(f"CREATE MATERIALIZED VIEW {view} AS {query}")
+            self.old.sql(f"TABLE {view}")
+
+        # The other node moves its copy past the time of the statement.
+        is_recent = f"SELECT (n = {ROWS} OR now() < {due.format('(n + 1)')})::INT FROM passed"
+        new = self.node_that_reads_early([is_recent], 1)
+        both = "SELECT pending.n + passed.n FROM pending, passed"
+        self.assertEqual(new.sql(both), [(ROWS,)])

@@ -182,6 +182,11 @@ async fn a_stored_table_opens() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_compacted_table_gains_columns() -> Result<()> {
+    crate::transactions::run(&["unittest", "retention.test_added_columns"]).await
+}
+
+#[tokio::test]
 async fn a_new_node_does_not_hold_up_reads() -> Result<()> {
     crate::transactions::run(&["unittest", "retention.test_forwarding"]).await
 }

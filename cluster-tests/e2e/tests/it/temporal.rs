@@ -12,6 +12,11 @@ async fn events_meet_the_rows_of_their_time() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_temporal_join_goes_on_after_a_recovery() -> Result<()> {
+    run(&["unittest", "temporal.test_recovery"]).await
+}
+
+#[tokio::test]
 async fn views_compare_with_the_present_time() -> Result<()> {
     run(&["unittest", "temporal.test_now"]).await
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use alluvium_views::dataflow::Progress;
 
 use crate::fingerprints::{FINGERPRINT_KEY, is_marked, mark, remove_graph_fingerprint};
+use crate::tables::compact;
 use crate::world::World;
 
 const ROWS: &str = "SELECT * FROM t ORDER BY id";
@@ -109,6 +110,24 @@ async fn a_copy_that_has_applied_a_column_before_it_knew_it_is_built_again() {
     restart(&world);
     assert_eq!(world.rows(ROWS).await, "1,30,a\n2,20,\n3,20,\n");
     assert!(!is_marked(&store));
+}
+
+#[tokio::test]
+async fn a_lost_value_is_found_after_compaction_has_moved_it() {
+    let world = scores().await;
+    let store = world.host.store_of("t");
+    let narrow = store.contents().clone();
+    world.script("ALTER TABLE t ADD COLUMN note TEXT; UPDATE t SET note = 'a' WHERE id = 1").await;
+
+    // Leave the state at the offset of the snapshot, without the value.
+    let mut progress = Progress::decode(narrow.progress.as_ref().unwrap()).unwrap();
+    progress.frontiers.insert(world.stream_id("t"), world.host.frontier("t").unwrap());
+    compact(&world, "t", false).await;
+    compact(&world, "t", true).await;
+    *store.contents() = narrow;
+    store.contents().progress = Some(progress.encode());
+    restart(&world);
+    assert_eq!(world.rows(ROWS).await, "1,30,a\n2,20,\n3,20,\n");
 }
 
 #[tokio::test]
