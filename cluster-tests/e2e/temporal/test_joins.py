@@ -5,7 +5,6 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-import psycopg
 from federation.servers import Node, until
 from transactions.cluster import killed, started
 
@@ -38,18 +37,6 @@ class Joins(unittest.TestCase):
     def assert_audit(self, node: Node) -> None:
         [row] = until(partial(node.sql, "AUDIT VIEW billed"))
         self.assertIn("equal", row)
-
-    def test_a_copy_above_the_size_limit_is_refused(self) -> None:
-        node = self.enterContext(Node("--query-memory-bytes=32MB"))
-        node.sql("CREATE STREAM orders (id INT, item INT)")
-        node.sql("CREATE TABLE rates (item INT PRIMARY KEY, cents TEXT)")
-        node.sql(BILLED)
-        cursor = self.enterContext(node.connect()).cursor()
-        refusal = self.assertRaisesRegex(psycopg.errors.ConfigurationLimitExceeded, "SYSTEM_TIME")
-        with refusal, cursor.copy("COPY rates FROM STDIN") as copy:
-            for item in range(16_000):
-                copy.write_row([item, "9" * 1000])
-        self.assertEqual(node.sql("SELECT count(*) FROM rates"), [(0,)])
 
     def test_later_changes_alter_no_row(self) -> None:
         [node] = self.start(1)

@@ -12,6 +12,11 @@ async fn events_meet_the_rows_of_their_time() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_large_copy_counts_from_its_commit() -> Result<()> {
+    run(&["unittest", "temporal.test_loads"]).await
+}
+
+#[tokio::test]
 async fn a_temporal_join_goes_on_after_a_recovery() -> Result<()> {
     run(&["unittest", "temporal.test_recovery"]).await
 }

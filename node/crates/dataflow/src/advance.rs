@@ -20,6 +20,7 @@ use tokio::sync::OwnedRwLockWriteGuard;
 use super::ranges::{Pins, Ranges, is_overtaken};
 use crate::copies::{Dataflows, State, blocking};
 use crate::host::DataflowHost;
+use crate::loads::with_commit_times;
 use crate::permits::StepKind;
 use crate::plan::{DataflowPlan, Scan};
 use crate::step_size::StepSize;
@@ -276,8 +277,12 @@ impl Stepper<'_> {
             };
             let batches = batches.into_iter().map(conformed).collect::<Result<Vec<_>, _>>();
             let batch = concat_batches(&node.schema, &batches?)?;
-            let is_table = self.plan.streams[scan.stream].definition.schema.is_table();
-            events.push(if is_table { ranges.select(&batch, progress)? } else { batch });
+            let stream = &self.plan.streams[scan.stream];
+            events.push(if stream.definition.schema.is_table() {
+                with_commit_times(&ranges.loads, stream.id, ranges.select(&batch, progress)?)?
+            } else {
+                batch
+            });
         }
         Ok(Some(events))
     }

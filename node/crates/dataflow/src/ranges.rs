@@ -17,6 +17,7 @@ use arrow::array::{AsArray, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::Int64Type;
 
+use crate::loads::LoadedRows;
 use crate::pins::PartitionPin;
 
 /// The pinned streams of a dataflow, by id.
@@ -28,6 +29,8 @@ pub(super) struct Ranges {
     pub count: u64,
     /// The scans that get the events, unless all do.
     pub scans: Option<Vec<usize>>,
+    /// The loads among the events that temporal joins get.
+    pub loads: Vec<LoadedRows>,
     /// The partition that loads a snapshot, and the snapshot's offset. No other one has events.
     loading: Option<((StreamId, PartitionNumber), Offset)>,
 }
@@ -98,7 +101,7 @@ impl Ranges {
                 progress.frontiers.entry(stream.id).or_default().0.insert(pin.partition, pin.end);
             }
         }
-        Ok(Ranges { pins, count: events_max - left, scans: None, loading: None })
+        Ok(Ranges { pins, count: events_max - left, scans: None, loads: Vec::new(), loading: None })
     }
 
     fn of_snapshot(
@@ -120,7 +123,8 @@ impl Ranges {
         progress.loading.insert(partition, pin.end);
         let count = backlog(pin);
         let snapshot = progress.next(partition.0, partition.1);
-        Ok(Ranges { pins, count, scans: None, loading: Some((partition, snapshot)) })
+        let loading = Some((partition, snapshot));
+        Ok(Ranges { pins, count, scans: None, loads: Vec::new(), loading })
     }
 
     /// Returns the events of a table that the step applies, and records the end of a snapshot.

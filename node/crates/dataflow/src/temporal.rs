@@ -25,6 +25,8 @@ use arrow::datatypes::TimestampMicrosecondType;
 use futures::TryStreamExt;
 
 use crate::host::DataflowHost;
+use crate::load_ends;
+use crate::loads::LoadedRows;
 use crate::pins::PartitionPin;
 use crate::plan::DataflowPlan;
 use crate::ranges::{Pins, Ranges};
@@ -47,6 +49,8 @@ pub(crate) struct TemporalSteps {
     ahead: Pins,
     /// The scans of those tables that the joins read.
     scans: Vec<usize>,
+    /// The loads among the unread events of those tables.
+    loads: Vec<LoadedRows>,
     /// No event of the joins' streams beyond `pins` is earlier than this.
     settled: Time,
 }
@@ -138,12 +142,23 @@ impl TemporalSteps {
         }
 
         ahead.retain(|_, (stream, _)| stream.definition.schema.is_table());
+        let mut loads = Vec::new();
+        for (table, partitions) in ahead.values() {
+            let unread = unread(table.id, partitions, progress);
+            loads.extend(load_ends::find(host, table, &unread).await?);
+        }
         let scans = joins.iter().map(|join| join.scan).collect();
-        Ok(Some(TemporalSteps { pins: pins.clone(), ahead, scans, settled }))
+        Ok(Some(TemporalSteps { pins: pins.clone(), ahead, scans, loads, settled }))
     }
 
     /// Like [`Ranges::next`]. The last step has no events, and only moves [`Progress::settled`].
     pub fn next(&self, progress: &mut Progress, events_max: u64) -> Result<Ranges, SqlError> {
+        let mut ranges = self.choose(progress, events_max)?;
+        ranges.loads.clone_from(&self.loads);
+        Ok(ranges)
+    }
+
+    fn choose(&self, progress: &mut Progress, events_max: u64) -> Result<Ranges, SqlError> {
         // The tables, up to the pins.
         let mut tables = self.pins.clone();
         for (stream, partitions) in tables.values_mut() {

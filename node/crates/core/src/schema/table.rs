@@ -9,6 +9,7 @@
 //! | null | a version | true or not | does so only if the row still has that version |
 //! | an offset | a version | not true | repeats a row as it was before that offset |
 //! | an offset | null | true | ends those repetitions, so that the log may start there |
+//! | [`LOAD_END`] | a number | true | commits that many events before it, which are a load |
 
 use std::time::Duration;
 
@@ -26,6 +27,10 @@ pub const CHANGE_COLUMNS: [&str; 3] = [DELETED, REPLACES, SNAPSHOT];
 
 /// The version of a row that does not exist.
 pub const NO_ROW: i64 = -1;
+
+/// The value of [`SNAPSHOT`] in the event that ends a [load](crate::transaction::Load). No snapshot
+/// has this offset, so a reader that knows nothing of loads skips the event.
+pub const LOAD_END: i64 = 0;
 
 /// The default of [`TableOptions::history`].
 pub const HISTORY_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);

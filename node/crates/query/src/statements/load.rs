@@ -13,7 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use super::spool::Spool;
-use super::table::{guard, temporal_readers};
+use super::table::guard;
 use super::transaction::commit::present;
 use super::transaction::{atomically, locks};
 use crate::context::staging::{self, HeldEvents};
@@ -161,7 +161,6 @@ impl Load {
         let staged = match self.staged.take() {
             Some(staged) => staged,
             None => {
-                temporal_readers::check_load(context, &table)?;
                 let open = staging::open(context)?;
                 let open = open.or_else(|| context.host.open_transaction(&context.user()));
                 let open = open.ok_or_else(no_transactions)?;
@@ -188,9 +187,6 @@ impl Load {
         async move {
             let Load { context, stream, held, staged, notices, .. } = self;
             if let Some(staged) = staged {
-                // A view may have been created since the first piece.
-                context.host.catch_up().await?;
-                temporal_readers::check_load(&context, &stream)?;
                 commit_staged(&context, staged).await?;
             }
             let Some(held) = held else { return Ok(notices) };

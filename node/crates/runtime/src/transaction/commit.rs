@@ -10,7 +10,6 @@ use alluvium_core::meta::{Deletion, DeletionStep};
 use alluvium_core::transaction::{
     Coordinator, Holder, Piece, Status, Step, Token, TransactionId, Verdict, Write,
 };
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::owners::{Called, RETRY_INTERVAL, join_all};
@@ -70,19 +69,24 @@ impl Transaction {
         self.run_attempt(attempt, pieces).await
     }
 
-    /// Commits the load `id`, which has all keys and all of its events in the participants already.
+    /// Commits the load `id`, which has all keys in its participants already. `last_pieces` has the
+    /// events of each that are not staged yet.
     pub(super) async fn commit_load(
         self: &Arc<Self>,
         id: TransactionId,
-        participants: Vec<GroupId>,
+        last_pieces: BTreeMap<GroupId, Piece>,
     ) -> Result<Ends, TransactionError> {
         self.check()?;
         self.state.lock().begin_commit()?;
+        let participants = Vec::from_iter(last_pieces.keys().copied());
         let mut attempt = Attempt::new(Arc::clone(&self.node), id, participants.clone());
         attempt.unprepared.extend(&participants);
-        let write = Write { participants, keys: Vec::new(), event_count: 0, payload: Bytes::new() };
-        let writes = write.participants.iter().map(|group| (*group, write.clone()));
-        attempt.coordinator = Coordinator::commit(writes.collect());
+        let mut writes = BTreeMap::new();
+        for (group, Piece { event_count, payload }) in last_pieces {
+            let participants = participants.clone();
+            writes.insert(group, Write { participants, keys: Vec::new(), event_count, payload });
+        }
+        attempt.coordinator = Coordinator::commit(writes);
         self.run_attempt(attempt, Pieces::default()).await
     }
 

@@ -4,6 +4,9 @@
 //! that no failover can break its hold. The partitions keep its pieces on disk. It commits like any
 //! other transaction, and until then has no bid for which a reader would wait. If its node is lost
 //! before, the partitions abort it.
+//!
+//! The pieces have the append times at which they were staged. In each partition that has some, the
+//! commit adds one event that [ends them](alluvium_core::schema::table), and so records its time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,9 +14,14 @@ use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::GroupId;
+use alluvium_core::schema::StreamSchema;
+use alluvium_core::schema::table::LOAD_END;
 use alluvium_core::stream::Stream;
 use alluvium_core::transaction::{ALL_KEYS, Holder, Piece, Status, Step, Token, TransactionId};
-use arrow::array::RecordBatch;
+use alluvium_formats::columns::log_schema;
+use alluvium_formats::layout::Layout;
+use alluvium_formats::rows::encode_payload;
+use arrow::array::{ArrayRef, BooleanArray, Int64Array, RecordBatch, new_null_array};
 
 use super::owners::{RETRY_INTERVAL, join_all};
 use super::{Pieces, Transaction, TransactionError};
@@ -34,6 +42,10 @@ pub struct TableLoad {
     lock_mark: u64,
     /// The partitions in which the load may have begun, each with the number of its pieces.
     piece_counts: BTreeMap<GroupId, u32>,
+    /// The partitions that have pieces, each with the number of its events.
+    event_counts: BTreeMap<GroupId, i64>,
+    /// The columns of the table when the load began.
+    schema: StreamSchema,
 }
 
 impl Transaction {
@@ -53,6 +65,8 @@ impl Transaction {
                 id,
                 lock_mark: self.lock_mark(),
                 piece_counts: BTreeMap::new(),
+                event_counts: BTreeMap::new(),
+                schema: table.definition.schema.clone(),
             };
             match load.begin(table, row_count, timeout).await {
                 Ok(()) => return Ok(load),
@@ -111,6 +125,7 @@ impl TableLoad {
                 let Piece { event_count, payload } = &piece;
                 row_count += u64::from(*event_count);
                 byte_count += payload.len() as u64;
+                *self.event_counts.entry(group).or_default() += i64::from(*event_count);
                 steps.push(Step::Stage(*count, piece));
                 *count += 1;
             }
@@ -133,8 +148,12 @@ impl TableLoad {
 
     /// Commits all events. The transaction can go on afterwards.
     pub async fn commit(mut self) -> Result<(), TransactionError> {
-        let participants = self.piece_counts.keys().copied().collect();
-        self.transaction.commit_load(self.id, participants).await?;
+        let mut ends = BTreeMap::new();
+        for group in self.piece_counts.keys() {
+            let end = self.event_counts.get(group).map(|count| end_of_load(&self.schema, *count));
+            ends.insert(*group, end.unwrap_or_default());
+        }
+        self.transaction.commit_load(self.id, ends).await?;
 
         // The release has freed every lock of the transaction in these partitions.
         let released = std::mem::take(&mut self.piece_counts);
@@ -200,5 +219,40 @@ impl Drop for TableLoad {
                 }
             });
         }
+    }
+}
+
+/// Returns the event that follows `event_count` loaded ones in a partition.
+fn end_of_load(schema: &StreamSchema, event_count: i64) -> Piece {
+    let log = log_schema(schema);
+    let own = &log.fields()[..schema.own_columns().len()];
+    let mut columns: Vec<ArrayRef> =
+        own.iter().map(|field| new_null_array(field.data_type(), 1)).collect();
+    columns.push(Arc::new(BooleanArray::from(vec![true])));
+    columns.push(Arc::new(Int64Array::from(vec![event_count])));
+    columns.push(Arc::new(Int64Array::from(vec![LOAD_END])));
+    let event = RecordBatch::try_new(log, columns).expect("every column of a table is nullable");
+    Piece { event_count: 1, payload: encode_payload(&Layout::new(schema).to_stored(event)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use alluvium_core::schema::table::{DELETED, REPLACES, SNAPSHOT};
+    use alluvium_core::schema::{Column, ColumnType};
+    use alluvium_formats::rows::decode_payload;
+    use arrow::array::AsArray;
+    use arrow::datatypes::Int64Type;
+
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_load_keeps_its_stored_form() {
+        let mut key = Column::new("id", ColumnType::BigInt, false);
+        key.options.is_key = true;
+        let schema = StreamSchema::of_table(vec![key]).unwrap();
+        let event = decode_payload(end_of_load(&schema, 70).payload, &log_schema(&schema)).unwrap();
+        let numbers = |name: &str| Vec::from_iter(event[name].as_primitive::<Int64Type>());
+        assert_eq!(["id", REPLACES, SNAPSHOT].map(numbers), [[None], [Some(70)], [Some(0)]]);
+        assert!(event[DELETED].as_boolean().value(0));
     }
 }

@@ -131,7 +131,8 @@ async fn survey_log(
         for ((snapshot, deleted), time) in
             snapshots.iter().zip(batch[DELETED].as_boolean()).zip(times)
         {
-            // The event that ends a snapshot is a deletion that has the snapshot's offset.
+            // The event that ends a snapshot is a deletion that has the snapshot's offset. The one
+            // that ends a load has 0 instead, which is after no start.
             let ended = snapshot.filter(|_| deleted == Some(true));
             match ended.map(|offset| Offset(offset.unsigned_abs())) {
                 Some(offset) if start < offset => {

@@ -12,7 +12,7 @@ use alluvium_core::time::Time;
 use alluvium_dataflow::host::DataflowHost;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::temporal::first_time;
-use alluvium_sql::error::{SqlError, SqlState};
+use alluvium_sql::error::SqlError;
 
 use crate::context::Context;
 
@@ -36,22 +36,6 @@ pub(super) async fn need_rows_before(
         }
     }
     Ok(false)
-}
-
-/// Fails if some view joins `table` as of a time, and a load above the size limit is to write it.
-///
-/// The rows of such a load have append times from before its commit. An event of that interval
-/// would meet them on a node that joins it later, and miss them on one that joins it at once.
-pub(crate) fn check_load(context: &Context, table: &Stream) -> Result<(), SqlError> {
-    if joined_streams(context, table.id).is_empty() {
-        return Ok(());
-    }
-    let error = SqlError::invalid(format!(
-        "the COPY exceeds the size limit of a transaction, and a view joins \"{}\" with FOR \
-         SYSTEM_TIME AS OF; divide the rows among several statements",
-        table.definition.name
-    ));
-    Err(error.with_state(SqlState::LimitExceeded))
 }
 
 /// Returns a notice for each table that a new view keeps from being compacted for good.
