@@ -55,7 +55,7 @@ fn stream() -> StreamDefinition {
 }
 
 /// Returns a command for each change of holds.
-fn holds() -> [MetaCommand; 3] {
+fn holds() -> [MetaCommand; 4] {
     let stream = StreamId(1);
     let partition = PartitionNumber(0);
     let start = Offset(5);
@@ -67,7 +67,8 @@ fn holds() -> [MetaCommand; 3] {
     };
     let confirm = HoldChange::Confirm { stream, partition, serial: 1, start };
     let release = HoldChange::Release { stream, partition, start };
-    [confirm, release, HoldChange::Flushed(vec![copy])].map(MetaCommand::Holds)
+    let compact = HoldChange::Compact { table: stream, partition, start, checked: ViewId(1) };
+    [confirm, release, compact, HoldChange::Flushed(vec![copy])].map(MetaCommand::Holds)
 }
 
 fn index() -> IndexDefinition {

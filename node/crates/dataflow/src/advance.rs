@@ -96,6 +96,9 @@ impl Stepper<'_> {
             state.status().pinned.extend(offsets);
         }
 
+        if state.progress.as_ref().is_some_and(|progress| progress.usage.is_empty()) {
+            Box::pin(self.check_joined_tables(&pins)).await?;
+        }
         let temporal = TemporalSteps::prepare(self.host, self.plan, state.progress.as_ref(), &pins);
         let temporal = Box::pin(temporal).await?;
         let mut size = StepSize::new(self.dataflows.step_events_max);

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::holds::{History, Positions};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
@@ -149,11 +150,51 @@ impl Stepper<'_> {
             }
             tokio::time::sleep(ORIGINS_PAUSE).await;
         }
-        Err(SqlError::unavailable(format!(
+        Err(self.unconfirmed())
+    }
+
+    /// Checks that a new copy begins the tables of its temporal joins where all others do. A
+    /// compaction that knew nothing of the view may still be under way.
+    pub(crate) async fn check_joined_tables(&self, pins: &Pins) -> Result<(), SqlError> {
+        for join in self.plan.temporal_joins() {
+            for pin in &pins[&join.table.id].1 {
+                if pin.start < self.released(join.table.id, pin.partition).await? {
+                    return Err(SqlError::unavailable(format!(
+                        "view \"{}\" begins once the compaction of \"{}\" has ended; try again",
+                        self.view.definition.name, join.table.definition.name
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the offset before which a held table may lose events, once its owner has confirmed
+    /// the hold.
+    async fn released(
+        &self,
+        table: StreamId,
+        partition: PartitionNumber,
+    ) -> Result<Offset, SqlError> {
+        for _ in 0..ORIGINS_CHECKS_MAX {
+            let Some(holds) = self.host.holds() else { return Ok(Offset::ZERO) };
+            if let Some(released) = holds.released(table, partition) {
+                return Ok(released);
+            }
+            if !holds.is_held(table) {
+                return Err(changed(self.view));
+            }
+            tokio::time::sleep(ORIGINS_PAUSE).await;
+        }
+        Err(self.unconfirmed())
+    }
+
+    fn unconfirmed(&self) -> SqlError {
+        SqlError::unavailable(format!(
             "view \"{}\" cannot begin until each partition of its streams has an owner that \
              reaches the catalog; try again",
             self.view.definition.name
-        )))
+        ))
     }
 }
 

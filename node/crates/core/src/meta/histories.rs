@@ -83,6 +83,12 @@ impl Meta {
             HoldChange::Release { stream, partition, start } => {
                 self.release_events(stream, partition, start)
             }
+            HoldChange::Compact { table, partition, start, checked } => {
+                if self.is_joined_by_newer(table, checked) {
+                    return MetaOutcome::NothingToDo;
+                }
+                self.release_events(table, partition, start)
+            }
             HoldChange::Flushed(copies) => {
                 copies.into_iter().for_each(|copy| self.record_flushed(copy));
                 MetaOutcome::HoldsChanged
@@ -106,12 +112,13 @@ impl Meta {
         let mut holds = Holds { serial: self.holds.serial, ..Holds::default() };
         let mut read = BTreeSet::new();
         for view in self.views.generations() {
+            read.extend(self.joined_tables(view));
             let Some(history) = self.history_of(view) else { continue };
             read.extend(history.origins.keys().chain(&history.tables).copied());
             holds.views.insert(view.id, Arc::new(history));
         }
 
-        // A stream keeps its hold for as long as some history reads it.
+        // A stream keeps its hold for as long as some view holds it.
         for stream in read {
             let held = self.holds.streams.get(&stream).cloned().unwrap_or_else(|| {
                 holds.serial = holds.serial.saturating_add(1);
@@ -228,6 +235,27 @@ impl Meta {
             History { origins, tables, version, awaits_rebuild, holders, flushed, erasures };
         history.forget_erasures();
         Some(history)
+    }
+
+    /// Returns the tables that a generation may read in a temporal join: all those of a dataflow
+    /// that also reads a stream.
+    fn joined_tables(&self, view: &View) -> Vec<StreamId> {
+        if !view.definition.options.dataflow {
+            return Vec::new();
+        }
+        let inputs = self.inputs_of(view);
+        let (tables, streams): (Vec<&Stream>, Vec<&Stream>) =
+            inputs.streams.iter().copied().partition(|it| it.definition.schema.is_table());
+        if streams.is_empty() {
+            return Vec::new();
+        }
+        tables.iter().map(|table| table.id).collect()
+    }
+
+    /// Returns true if a generation after `checked` may read a table in a temporal join.
+    fn is_joined_by_newer(&self, table: StreamId, checked: ViewId) -> bool {
+        let mut newer = self.views.generations().filter(|view| checked < view.id);
+        newer.any(|view| self.joined_tables(view).contains(&table))
     }
 
     fn holders_of(&self, view: &View) -> BTreeSet<CopyId> {

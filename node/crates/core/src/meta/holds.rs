@@ -11,6 +11,11 @@
 //! 4. Each node reports how far it has flushed its copy.
 //! 5. The owner asks the catalog to *release* expired events, and deletes those that it has.
 //!
+//! A dataflow that reads both tables and streams holds its tables even without a history, because
+//! it may have a temporal join. Only the SQL engine knows which rows that needs. The owner
+//! therefore names the newest view that the engine has checked, and the catalog refuses the
+//! compaction if a later one holds the table.
+//!
 //! Invariants:
 //!
 //! - No event of a confirmed partition is deleted before it is released.
@@ -37,7 +42,7 @@ pub struct Holds {
     pub(super) views: BTreeMap<ViewId, Arc<History>>,
 }
 
-/// A stream or table that some history reads.
+/// A stream or table that some dataflow holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HeldStream {
     /// The number of the hold.
@@ -128,6 +133,17 @@ pub enum HoldChange {
         /// The new start of the partition.
         start: Offset,
     },
+    /// Like `Release` for a table, unless a view that holds it is newer than `checked`.
+    Compact {
+        /// The table.
+        table: StreamId,
+        /// The partition.
+        partition: PartitionNumber,
+        /// The offset of a snapshot.
+        start: Offset,
+        /// The newest generation that was found not to need the earlier rows.
+        checked: ViewId,
+    },
     /// Reports copies that have been flushed.
     Flushed(Vec<FlushedCopy>),
 }
@@ -195,11 +211,25 @@ impl Holds {
         if self.serial < owned.logged_hold || start <= owned.start {
             return None;
         }
-        if !self.streams.contains_key(&stream) {
+        if !self.is_held(stream) {
             return Some(OwnerStep::Delete(start));
         }
         let release = HoldChange::Release { stream, partition, start };
         self.can_release(stream, partition, start).then_some(OwnerStep::Tell(release))
+    }
+
+    /// Like [`Holds::step_to_delete`], for a table. No view up to `checked` needs the rows.
+    #[must_use]
+    pub fn step_to_compact(
+        &self,
+        owned: OwnedPartition,
+        start: Offset,
+        checked: ViewId,
+    ) -> Option<OwnerStep> {
+        let OwnedPartition { stream: table, number: partition, .. } = owned;
+        let compact = HoldChange::Compact { table, partition, start, checked };
+        let step = self.step_to_delete(owned, start)?;
+        Some(if matches!(step, OwnerStep::Tell(_)) { OwnerStep::Tell(compact) } else { step })
     }
 
     /// Returns the first offset of a partition that some copy has yet to flush.
@@ -207,6 +237,12 @@ impl Holds {
     pub fn first_held(&self, stream: StreamId, partition: PartitionNumber) -> Option<Offset> {
         let readers = self.views.values().filter(|history| history.reads(stream));
         readers.filter_map(|history| history.first_held(stream, partition)).min()
+    }
+
+    /// Returns true if some dataflow holds a stream or table.
+    #[must_use]
+    pub fn is_held(&self, stream: StreamId) -> bool {
+        self.streams.contains_key(&stream)
     }
 
     /// Returns true if a stream is held, and some of its events may be gone.
@@ -292,7 +328,8 @@ impl Holds {
     }
 
     /// Returns the offset before which events may be gone, if the partition is confirmed.
-    fn released(&self, stream: StreamId, partition: PartitionNumber) -> Option<Offset> {
+    #[must_use]
+    pub fn released(&self, stream: StreamId, partition: PartitionNumber) -> Option<Offset> {
         self.streams.get(&stream)?.released.0.get(&partition).copied()
     }
 }

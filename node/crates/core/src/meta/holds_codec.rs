@@ -10,6 +10,7 @@
 //! change:    1 u8 | stream u64 | partition u32 | serial u64 | start u64
 //!            or: 2 u8 | stream u64 | partition u32 | start u64
 //!            or: 3 u8 | list of (view u64 | copy | version | positions)
+//!            or: 4 u8 | table u64 | partition u32 | start u64 | checked view u64
 //! holds:     serial u64 | list of (stream u64 | serial u64 | released: frontier)
 //!            | list of (view u64 | history)
 //! history:   origins: positions | tables: list of u64 | version | awaits rebuild flag
@@ -30,6 +31,7 @@ use crate::stream::Frontier;
 const KIND_CONFIRM: u8 = 1;
 const KIND_RELEASE: u8 = 2;
 const KIND_FLUSHED: u8 = 3;
+const KIND_COMPACT: u8 = 4;
 
 /// The least size of an item in any of the lists that are not of plain ids.
 const ITEM_BYTES_MIN: usize = 12;
@@ -71,6 +73,13 @@ impl HoldChange {
                 writer.u32(partition.0);
                 writer.u64(start.0);
             }
+            HoldChange::Compact { table, partition, start, checked } => {
+                writer.u8(KIND_COMPACT);
+                writer.u64(table.0);
+                writer.u32(partition.0);
+                writer.u64(start.0);
+                writer.u64(checked.0);
+            }
             HoldChange::Flushed(copies) => {
                 writer.u8(KIND_FLUSHED);
                 writer.count(copies.len());
@@ -97,6 +106,12 @@ impl HoldChange {
                 stream: StreamId(reader.u64()?),
                 partition: PartitionNumber(reader.u32()?),
                 start: Offset(reader.u64()?),
+            }),
+            KIND_COMPACT => Ok(HoldChange::Compact {
+                table: StreamId(reader.u64()?),
+                partition: PartitionNumber(reader.u32()?),
+                start: Offset(reader.u64()?),
+                checked: ViewId(reader.u64()?),
             }),
             KIND_FLUSHED => {
                 let mut copies = Vec::new();

@@ -73,6 +73,32 @@ fn cluster() -> Meta {
     meta
 }
 
+/// Adds the table `t` and the stream `kept`, which has no retention. Returns the table's id.
+fn create_table(meta: &mut Meta) -> StreamId {
+    let stream = meta.stream("s").unwrap().definition.clone();
+    let kept = StreamDefinition { name: "kept".into(), retention: None, ..stream };
+    let mut key = Column::new("n", ColumnType::BigInt, false);
+    key.options.is_key = true;
+    let schema = StreamSchema::of_table(vec![key]).unwrap();
+    let table =
+        StreamDefinition { name: "t".into(), schema, partition_by: vec![0], ..kept.clone() };
+    for definition in [kept, table] {
+        let created_at = Time(0);
+        apply(meta, &MetaCommand::CreateStream { definition, if_not_exists: false, created_at });
+    }
+    meta.stream("t").unwrap().id
+}
+
+/// Creates a dataflow over `kept` and `t`.
+fn create_join(meta: &mut Meta, name: &str) -> ViewId {
+    let mut command = create_view(name, "kept", dataflow());
+    if let MetaCommand::CreateView { definition, .. } = &mut command {
+        definition.reads.push("t".into());
+    }
+    apply(meta, &command);
+    meta.view(name).unwrap().current.id
+}
+
 fn create_view(name: &str, reads: &str, options: ViewOptions) -> MetaCommand {
     let definition = ViewDefinition {
         name: name.into(),
@@ -188,6 +214,38 @@ fn an_owner_needs_the_catalog_only_while_a_view_holds_its_stream() {
     assert_eq!(meta.holds().step_to_delete(owned(10, 1), Offset(20)), delete);
     apply(&mut meta, &create_view("v", "s", dataflow()));
     assert_eq!(meta.holds().due_step(owned(20, 1)), Some(OwnerStep::LogHold(2)));
+}
+
+#[test]
+fn a_compaction_does_not_overtake_a_join_that_its_owner_has_not_checked() {
+    let mut meta = cluster();
+    let table = create_table(&mut meta);
+    let partition = PARTITION;
+    let step = |meta: &Meta, logged_hold: u64, checked: ViewId| {
+        let owned = OwnedPartition { stream: table, ..owned(10, logged_hold) };
+        meta.holds().step_to_compact(owned, Offset(20), checked)
+    };
+    apply(&mut meta, &create_view("alone", "t", dataflow()));
+    assert_eq!(step(&meta, 0, ViewId(0)), Some(OwnerStep::Delete(Offset(20))));
+
+    // The first join makes the owner confirm its start, and then ask the catalog.
+    let first = create_join(&mut meta, "first");
+    assert_eq!(meta.holds().history(first), None);
+    assert_eq!(step(&meta, 0, first), None);
+    let confirm = HoldChange::Confirm { stream: table, partition, serial: 1, start: Offset(10) };
+    apply(&mut meta, &MetaCommand::Holds(confirm));
+
+    // A second join comes between the owner's check and its command.
+    let Some(OwnerStep::Tell(outdated)) = step(&meta, 1, first) else { panic!("no command") };
+    let second = create_join(&mut meta, "second");
+    apply(&mut meta, &MetaCommand::Holds(outdated));
+    assert_eq!(meta.holds().released(table, partition), Some(Offset(10)));
+
+    // A view that cannot have a temporal join is not in the way.
+    let Some(OwnerStep::Tell(current)) = step(&meta, 1, second) else { panic!("no command") };
+    apply(&mut meta, &create_view("also_alone", "t", dataflow()));
+    apply(&mut meta, &MetaCommand::Holds(current));
+    assert_eq!(meta.holds().released(table, partition), Some(Offset(20)));
 }
 
 #[test]
@@ -371,10 +429,14 @@ fn the_commands_and_the_state_of_holds_have_fixed_bytes() {
         positions: at(20),
     };
     let flushed = MetaCommand::Holds(HoldChange::Flushed(vec![copy]));
+    let start = Offset(20);
+    let compact =
+        HoldChange::Compact { table: STREAM, partition: PARTITION, start, checked: ViewId(3) };
     for (command, body) in [
         (MetaCommand::Holds(confirm(7, 20)), "01 01l 00w 07l 14l"),
         (release(20), "02 01l 00w 14l"),
         (flushed, "03 01w 03l 02l 04w 05l 06l 01w 01l 01w 00w 14l"),
+        (MetaCommand::Holds(compact), "04 01l 00w 14l 03l"),
     ] {
         assert_eq!(hex(&command.encode()), bytes(&format!("01 2d {body}")));
         assert!(Meta::default().check_cluster_version(&command).is_err());

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_dataflow::pins::{PartitionPin, TailPin};
@@ -99,12 +99,14 @@ pub trait StreamHost: Send + Sync {
     ) -> Result<Offset, HostError>;
 
     /// Proposes to delete the events of a partition before `start`, unless a dataflow holds some.
-    /// This node must own it.
+    /// The caller has checked the temporal joins of the views up to `checked`. This node must own
+    /// the partition.
     async fn trim(
         &self,
         table: &Stream,
         partition: PartitionNumber,
         start: Offset,
+        checked: ViewId,
     ) -> Result<(), HostError>;
 
     /// Appends bad rows of an `INSERT` to the stream's dead-letter table, and waits as

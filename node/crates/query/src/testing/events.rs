@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_formats::layout::Layout;
@@ -108,6 +108,7 @@ impl StreamHost for MemHost {
         table: &Stream,
         partition: PartitionNumber,
         start: Offset,
+        _checked: ViewId,
     ) -> Result<(), HostError> {
         of(&mut self.lock(), &table.definition.name)?.partitions[index(partition)].retain(start);
         Ok(())

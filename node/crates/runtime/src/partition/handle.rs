@@ -7,7 +7,9 @@ use std::time::Duration;
 use actix::prelude::SendError;
 use actix::{Addr, Handler, Message};
 use alluvium_base::clock::Moment;
-use alluvium_core::ids::{Epoch, GroupId, NodeId, Offset, PartitionNumber, ProducerId, Term};
+use alluvium_core::ids::{
+    Epoch, GroupId, NodeId, Offset, PartitionNumber, ProducerId, Term, ViewId,
+};
 use alluvium_core::partition::{Part, ProducerState};
 use alluvium_core::stream::Stream;
 use alluvium_core::stream::Survive;
@@ -407,11 +409,11 @@ impl PartitionHandle {
     }
 
     /// Proposes that the log start at `start`, without waiting for the outcome. A dataflow may hold
-    /// the events. Fails unless this node is the owner.
-    pub async fn trim_here(&self, start: Offset) -> Result<(), ReadError> {
+    /// the events, as any does that is newer than `checked`. Fails unless this node is the owner.
+    pub async fn trim_here(&self, start: Offset, checked: ViewId) -> Result<(), ReadError> {
         self.read_here().await?;
         let (reply, answer) = oneshot::channel();
-        self.ask(Trim(start, reply), answer).await
+        self.ask(Trim(start, checked, reply), answer).await
     }
 
     /// Starts a new producer epoch. Fails unless this node is the owner.

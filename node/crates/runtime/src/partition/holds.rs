@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use actix::Context;
 use alluvium_base::clock::Stopwatch;
-use alluvium_core::ids::Offset;
+use alluvium_core::ids::{Offset, ViewId};
 use alluvium_core::meta::MetaCommand;
 use alluvium_core::meta::holds::{OwnedPartition, OwnerStep};
 use alluvium_core::partition::Command;
@@ -20,6 +20,21 @@ impl PartitionActor {
     pub(super) fn delete_before(&mut self, start: Offset, ctx: &mut Context<Self>) {
         let Some(owned) = self.owned_partition() else { return };
         let step = self.peers.cluster().known().holds.step_to_delete(owned, start);
+        if let Some(step) = step {
+            self.take_owner_step(step, ctx);
+        }
+    }
+
+    /// Like [`PartitionActor::delete_before`], for a table whose earlier rows no view up to
+    /// `checked` needs.
+    pub(super) fn compact_before(
+        &mut self,
+        start: Offset,
+        checked: ViewId,
+        ctx: &mut Context<Self>,
+    ) {
+        let Some(owned) = self.owned_partition() else { return };
+        let step = self.peers.cluster().known().holds.step_to_compact(owned, start, checked);
         if let Some(step) = step {
             self.take_owner_step(step, ctx);
         }

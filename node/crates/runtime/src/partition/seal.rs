@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler, Message};
 use alluvium_base::clock::Stopwatch;
-use alluvium_core::ids::{Index, Offset};
+use alluvium_core::ids::{Index, Offset, ViewId};
 use alluvium_core::partition::seal::SealPolicy;
 use alluvium_core::replica::{Checkpoint, Input};
 use alluvium_core::time::Time;
@@ -58,10 +58,11 @@ pub struct Sealed(pub Result<Index, StoreError>);
 #[rtype(result = "()")]
 pub struct Seal(pub SealCaller);
 
-/// Proposes a later start of the log. Only the owner acts on it.
+/// Proposes a later start of a table's log, which the views up to this one allow. Only the owner
+/// acts on it.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Trim(pub Offset, pub SealCaller);
+pub struct Trim(pub Offset, pub ViewId, pub SealCaller);
 
 /// The reply channel of a seal request.
 type SealCaller = oneshot::Sender<Result<(), ReadError>>;
@@ -242,8 +243,8 @@ impl Handler<Seal> for PartitionActor {
 impl Handler<Trim> for PartitionActor {
     type Result = ();
 
-    fn handle(&mut self, Trim(start, caller): Trim, ctx: &mut Self::Context) {
-        self.delete_before(start, ctx);
+    fn handle(&mut self, Trim(start, checked, caller): Trim, ctx: &mut Self::Context) {
+        self.compact_before(start, checked, ctx);
         reply_all(vec![caller], &Ok(()));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_formats::rows::BadRow;
@@ -145,9 +145,10 @@ impl StreamHost for NodeHost {
         table: &Stream,
         partition: PartitionNumber,
         start: Offset,
+        checked: ViewId,
     ) -> Result<(), HostError> {
         let (served, handle) = (self.served(table)?, self.partition(table, partition)?);
-        handle.trim_here(start).await.map_err(|error| read_error(&served, &error))
+        handle.trim_here(start, checked).await.map_err(|error| read_error(&served, &error))
     }
 
     async fn append_dead_letters(&self, stream: &Stream, rows: &[BadRow]) -> Result<(), HostError> {

@@ -96,8 +96,8 @@ async fn compact_owned(
         let survey = survey_log(context, table, pin).await?;
         let mut snapshots = survey.snapshots.iter();
         if let Some((start, at)) = snapshots.rfind(|(_, at)| at.after(options.history) <= now) {
-            if !temporal_readers::need_rows_before(context, table, *at).await? {
-                context.host.trim(table, partition, *start).await?;
+            if let Some(checked) = temporal_readers::allow_compaction(context, table, *at).await? {
+                context.host.trim(table, partition, *start, checked).await?;
             }
         } else if survey.snapshots.is_empty() && survey.events != 0 {
             events.insert(partition, survey.events);

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use alluvium_core::ids::StreamId;
+use alluvium_core::ids::{StreamId, ViewId};
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
 use alluvium_dataflow::host::DataflowHost;
@@ -16,13 +16,23 @@ use alluvium_sql::error::SqlError;
 
 use crate::context::Context;
 
-/// Returns true if some view joins `table` with an event from `time` or before that still exists.
-pub(super) async fn need_rows_before(
+/// Checks that no view needs the rows that `table` had before `time`, and then returns the newest
+/// generation that it has checked. The catalog refuses the compaction on behalf of later ones.
+pub(super) async fn allow_compaction(
     context: &Context,
     table: &Stream,
     time: Time,
-) -> Result<bool, SqlError> {
+) -> Result<Option<ViewId>, SqlError> {
     context.host.catch_up().await?;
+    let views = context.host.views();
+    let generations = views.values().flat_map(|entry| entry.next.iter().chain([&entry.current]));
+    let newest = generations.map(|view| view.id).max().unwrap_or_default();
+    let is_needed = need_rows_before(context, table, time).await?;
+    Ok((!is_needed).then_some(newest))
+}
+
+/// Returns true if some view joins `table` with an event from `time` or before that still exists.
+async fn need_rows_before(context: &Context, table: &Stream, time: Time) -> Result<bool, SqlError> {
     let streams = joined_streams(context, table.id);
     if streams.is_empty() {
         return Ok(false);
