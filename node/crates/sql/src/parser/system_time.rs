@@ -27,7 +27,7 @@ pub(super) fn has_clause(tokens: &[TokenWithSpan]) -> bool {
 }
 
 /// Rewrites a token list, which must not include whitespace.
-pub(super) fn mark(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>, SqlError> {
+pub fn mark(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>, SqlError> {
     if !has_clause(&tokens) {
         return Ok(tokens);
     }

@@ -67,6 +67,8 @@ mod running;
 mod schedule;
 mod state;
 pub mod step;
+#[cfg(test)]
+mod stored_forms;
 mod temporal;
 mod timer;
 mod trim;

@@ -4,6 +4,7 @@ mod copy_out;
 mod error_phrases;
 mod error_position;
 mod error_retries;
+mod fuzz;
 mod metered_dialect;
 mod parameters;
 mod pg_syntax;
