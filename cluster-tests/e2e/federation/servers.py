@@ -23,6 +23,8 @@ import psycopg
 from clients.reference_server import die_with_parent, free_port, programs
 from pyarrow.fs import S3FileSystem
 
+from .receiver import Receiver
+
 CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "alluvium"
 PASSWORD = "it's-a-\\-password"
 STORE_KEY = base64.b64encode(b"a key that the test has made up").decode()
@@ -341,6 +343,6 @@ def until_redundant(nodes: list[Node]) -> None:
     until(lambda: [node.get("/restart-risk") for node in nodes])
 
 
-def allow(*servers: Process) -> str:
+def allow(*servers: Process | Receiver) -> str:
     """Returns the flag that lets a node connect to exactly these servers."""
     return "--connect-allow=" + ",".join(f"127.0.0.1:{server.port}" for server in servers)

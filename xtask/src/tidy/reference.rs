@@ -29,7 +29,8 @@ pub fn check(
             ("ALLUVIUM_", &documentation.environment_variables),
         ] {
             let words = words_with_prefix(text, prefix).into_iter();
-            let words = words.filter(|word| !crates.contains(word));
+            // The code completes a name that ends with `_`, such as that of a sink's own table.
+            let words = words.filter(|word| !crates.contains(word) && !word.ends_with('_'));
             names.extend(words.map(|word| (*line, word, pages.as_slice())));
         }
     }

@@ -267,6 +267,7 @@ fn an_undocumented_name_is_found() {
     assert_eq!(undocumented("a(\"system.secrets\")"), 1);
     assert_eq!(undocumented("a(\"alluvium_up\")"), 0);
     assert_eq!(undocumented("a(\"alluvium_down\")"), 1);
+    assert_eq!(undocumented("a(\"alluvium_down_{id}\")"), 0);
     assert_eq!(undocumented("a(\"ALLUVIUM_X\")"), 1);
     assert_eq!(undocumented("a(\"warn,alluvium_core=debug\")"), 0);
     assert_eq!(undocumented("// system.secrets"), 0);

@@ -97,6 +97,11 @@ async fn sinks_lose_and_repeat_nothing() -> Result<()> {
 }
 
 #[tokio::test]
+async fn webhooks_deliver_at_least_once() -> Result<()> {
+    run("test_webhooks").await
+}
+
+#[tokio::test]
 async fn segments_move_to_an_object_store() -> Result<()> {
     run("test_tiering").await
 }

@@ -22,6 +22,7 @@ mod secrets;
 mod server;
 mod settings;
 mod tier;
+mod webhook;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -33,11 +34,12 @@ use self::guard::Guard;
 use self::postgres::Pool;
 
 pub use self::error::{ConnectorError, Result};
-pub use self::link::Method;
+pub use self::link::{Method, WebhookOptions};
 pub use self::secrets::SecretKey;
 pub use self::server::check_server;
 pub use self::settings::Settings;
 pub use self::tier::{TierClient, TierDirectory, TierLease};
+pub use self::webhook::{Endpoint, Undelivered};
 
 /// A node's access to other systems.
 #[derive(Debug)]

@@ -12,6 +12,9 @@ use crate::{ConnectorError, Result};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
+const BATCH_ROWS_DEFAULT: usize = 100;
+const BATCH_ROWS_MAX: usize = 10_000;
+
 /// The way in which a source or sink copies.
 #[derive(Clone, Debug)]
 pub enum Method {
@@ -29,6 +32,8 @@ pub enum Method {
     Consume(ConsumeOptions),
     /// Into a Kafka topic, with these columns as the key unless it is the view's own.
     Publish(Option<Vec<String>>),
+    /// To a web address, as requests.
+    Post(WebhookOptions),
 }
 
 impl Method {
@@ -37,6 +42,9 @@ impl Method {
         let mut left = options.clone();
         let method = match (kind, remote) {
             (ForeignKind::Sink, Remote::Table { .. }) => Method::Mirror,
+            (ForeignKind::Sink, Remote::Files { .. }) if remote.is_web_address() => {
+                Method::Post(WebhookOptions::take(&mut left)?)
+            }
             (ForeignKind::Sink, Remote::Files { .. }) => {
                 left.retain(|name, value| {
                     name != "format" || !value.eq_ignore_ascii_case("parquet")
@@ -44,8 +52,7 @@ impl Method {
                 Method::Export(interval(&mut left, "1m")?)
             }
             (ForeignKind::Sink, Remote::Topic { .. }) => {
-                let names = |list: String| list.split(',').map(|it| it.trim().to_owned()).collect();
-                Method::Publish(left.remove("key").map(names))
+                Method::Publish(left.remove("key").as_deref().map(column_names))
             }
             (_, Remote::Topic { .. }) => Method::Consume(ConsumeOptions::take(&mut left)?),
             (_, Remote::Files { .. }) => {
@@ -73,6 +80,7 @@ impl Method {
             Method::Mirror => "no options",
             Method::Consume(_) => "format and start",
             Method::Publish(_) => "key",
+            Method::Post(_) => "batch_rows and key",
             Method::Export(_) => "interval, and format 'parquet'",
         };
         match left.keys().next() {
@@ -83,6 +91,36 @@ impl Method {
             ))),
         }
     }
+}
+
+/// The options of a webhook sink.
+#[derive(Clone, Debug)]
+pub struct WebhookOptions {
+    /// The most events or changes in one request.
+    pub batch_rows: usize,
+    /// The columns that identify a row, unless they are the view's own key.
+    pub key: Option<Vec<String>>,
+}
+
+impl WebhookOptions {
+    /// Parses the options that it knows, and removes them from `options`.
+    fn take(options: &mut Options) -> Result<WebhookOptions> {
+        let batch_rows = match options.remove("batch_rows") {
+            Some(text) => text.parse().unwrap_or(0),
+            None => BATCH_ROWS_DEFAULT,
+        };
+        if !(1..=BATCH_ROWS_MAX).contains(&batch_rows) {
+            let reason = format!("batch_rows takes a number from 1 to {BATCH_ROWS_MAX}");
+            return Err(ConnectorError::Invalid(reason));
+        }
+        let key = options.remove("key").as_deref().map(column_names);
+        Ok(WebhookOptions { batch_rows, key })
+    }
+}
+
+/// Splits the value of the option `key`.
+fn column_names(list: &str) -> Vec<String> {
+    list.split(',').map(|name| name.trim().to_owned()).collect()
 }
 
 fn interval(options: &mut Options, default: &str) -> Result<Duration> {

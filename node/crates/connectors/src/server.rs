@@ -1,6 +1,6 @@
 //! Checks the options of servers.
 
-use alluvium_core::foreign::{Server, Wrapper};
+use alluvium_core::foreign::{SIGNING_SECRET, Server, Wrapper};
 use alluvium_formats::suggest;
 
 use crate::files::Location;
@@ -8,7 +8,7 @@ use crate::postgres::check_settings;
 use crate::{ConnectorError, Result, Settings, kafka};
 
 /// The options whose value must come from a secret.
-const SECRET_OPTIONS: [&str; 7] = [
+const SECRET_OPTIONS: [&str; 8] = [
     "password",
     "secret_access_key",
     "session_token",
@@ -16,6 +16,7 @@ const SECRET_OPTIONS: [&str; 7] = [
     "sas_token",
     "ssl_key_pem",
     "schema_registry_password",
+    SIGNING_SECRET,
 ];
 
 /// Checks the options of a server, without connecting to it.
@@ -28,7 +29,8 @@ pub fn check_server(name: &str, server: &Server) -> Result<()> {
             &["url", "endpoint", "region", "access_key_id", "secret_access_key", "session_token"]
         }
         Wrapper::Azure => &["url", "endpoint", "account", "access_key", "sas_token"],
-        Wrapper::Http | Wrapper::File => &["url"],
+        Wrapper::Http => &["url", SIGNING_SECRET],
+        Wrapper::File => &["url"],
         Wrapper::Kafka => kafka::OPTIONS,
     };
     let invalid = |reason| Err(ConnectorError::Invalid(reason));

@@ -16,6 +16,9 @@ use self::replication::{Replication, SourceTable};
 use crate::schema::Column;
 use crate::time::Time;
 
+/// The option of a web server whose secret signs the requests of webhook sinks.
+pub const SIGNING_SECRET: &str = "signing_secret";
+
 /// The options of an object, by name.
 pub type Options = BTreeMap<String, String>;
 
@@ -77,7 +80,7 @@ pub enum Remote {
         /// The name on the server.
         table: String,
     },
-    /// Files.
+    /// Files, or the endpoint of a sink if the URL is a web address.
     Files {
         /// The name of the server. Only admins reach files without one.
         server: Option<String>,
@@ -246,6 +249,14 @@ impl Remote {
             Remote::Files { server, .. } => server.as_deref(),
         }
     }
+
+    /// Returns true for a URL with `http://` or `https://`.
+    #[must_use]
+    pub fn is_web_address(&self) -> bool {
+        let Remote::Files { url, .. } = self else { return false };
+        let Some((scheme, _)) = url.split_once("://") else { return false };
+        scheme.eq_ignore_ascii_case("http") || scheme.eq_ignore_ascii_case("https")
+    }
 }
 
 impl std::fmt::Display for Remote {
@@ -317,6 +328,19 @@ impl Definition {
                 is_schema(&link.remote) || link.options.contains_key("max_retained_wal")
             }
         }
+    }
+
+    /// Returns true for a sink into a web address.
+    #[must_use]
+    pub fn is_webhook(&self) -> bool {
+        matches!(self, Definition::Sink(link) if link.remote.is_web_address())
+    }
+
+    /// Returns true if only a node that knows webhooks can use the definition.
+    #[must_use]
+    pub fn uses_webhooks(&self) -> bool {
+        let Definition::Server(server) = self else { return self.is_webhook() };
+        server.secrets.contains_key(SIGNING_SECRET)
     }
 
     /// Returns the keys of the objects, and the names of the streams and views, that it needs.

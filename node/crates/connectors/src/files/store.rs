@@ -96,6 +96,26 @@ impl Connectors {
         }
     }
 
+    /// Returns the settings of a server if one is named. It must cover the location.
+    pub(crate) fn settings_at(
+        &self,
+        catalog: &ForeignCatalog,
+        server: Option<&str>,
+        location: &Location,
+    ) -> Result<Option<Settings>> {
+        let settings = server.map(|name| self.settings(catalog, name)).transpose()?;
+        if let Some(settings) = &settings
+            && self.locate(settings.required("url")?)?.covers(location).is_none()
+        {
+            // The path of a web address may be a token.
+            let is_web = location.wrapper == Wrapper::Http;
+            let shown = if is_web { format!("{}…", location.root) } else { location.to_string() };
+            let reason = format!("{shown} is not below the url of server \"{}\"", settings.name);
+            return Err(ConnectorError::Denied(reason));
+        }
+        Ok(settings)
+    }
+
     /// Opens a location, with the credentials of a server if one is named. Nothing is read yet.
     pub fn store(
         self: &Arc<Self>,
@@ -104,13 +124,7 @@ impl Connectors {
         url: &str,
     ) -> Result<Store> {
         let location = self.locate(url)?;
-        let settings = server.map(|name| self.settings(catalog, name)).transpose()?;
-        if let Some(settings) = &settings
-            && self.locate(settings.required("url")?)?.covers(&location).is_none()
-        {
-            let reason = format!("{location} is not below the url of server \"{}\"", settings.name);
-            return Err(ConnectorError::Denied(reason));
-        }
+        let settings = self.settings_at(catalog, server, &location)?;
         let backend = match (location.wrapper, &settings) {
             (Wrapper::File, _) => Ok(Backend::Local(self.import_dir()?.clone())),
             (Wrapper::Http, _) => self.web(&location),

@@ -85,6 +85,9 @@ pub const TRANSACTIONS: u32 = 11;
 /// From this version on, a source can copy many tables of PostgreSQL, and readers obey its gates.
 pub const SCHEMA_SOURCES: u32 = 11;
 
+/// From this version on, a sink can post to a web address.
+const WEBHOOKS: u32 = 11;
+
 /// From this version on, a dataflow can compare values with `now()`.
 pub const TIME_IN_VIEWS: u32 = 11;
 
@@ -218,6 +221,10 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
             change: ForeignChange::Create(definition) | ForeignChange::Replace(definition),
             ..
         }) if definition.uses_schema_sources() => ("use this kind of source", SCHEMA_SOURCES),
+        MetaCommand::Foreign(ForeignCommand {
+            change: ForeignChange::Create(definition) | ForeignChange::Replace(definition),
+            ..
+        }) if definition.uses_webhooks() => ("use webhooks", WEBHOOKS),
         MetaCommand::Foreign(ForeignCommand {
             change: ForeignChange::ReportTables { .. } | ForeignChange::Repair(_),
             ..

@@ -39,7 +39,7 @@ pub(super) fn table(
         ForeignKind::Server => rows.add("wrapper", column(wrapper)).add("options", column(options)),
         ForeignKind::Table | ForeignKind::Source | ForeignKind::Sink => rows
             .add("server", column(|it| remote(it)?.server().map(str::to_owned)))
-            .add("remote", column(|it| remote(it).map(|it| without_query(&it.to_string()))))
+            .add("remote", maybe_text(objects.iter().map(|it| shown_remote(it, rights))))
             .add("options", column(options)),
     };
     let statuses = || objects.iter().map(|it| &it.status);
@@ -98,6 +98,18 @@ fn remote(definition: &Definition) -> Option<&Remote> {
         Definition::Table(table) => Some(&table.remote),
         other => other.link().map(|link| &link.remote),
     }
+}
+
+/// Writes the other end. The path of a webhook may be its token, so only its owner sees that.
+fn shown_remote(object: &ForeignObject, rights: &Rights) -> Option<String> {
+    let address = remote(&object.definition)?.to_string();
+    if !object.definition.is_webhook() {
+        return Some(without_query(&address));
+    }
+    let (scheme, rest) = address.split_once("://")?;
+    let is_owner = rights.owns(&object.key()).is_ok();
+    let ends: &[char] = if is_owner { &['?', '#'] } else { &['?', '#', '/', '\\'] };
+    Some(format!("{scheme}://{}", rest.split(ends).next()?))
 }
 
 /// Writes the options as a statement would.

@@ -106,7 +106,8 @@ pub trait ForeignHost: Send + Sync {
         Err(without_connectors().into())
     }
 
-    /// Removes what a dropped source has left behind. The error tells the user what to remove.
+    /// Removes what a dropped source or webhook sink has left behind. The error tells the user what
+    /// to remove.
     async fn clean_up(&self, source: &ForeignObject) -> Result<(), String> {
         let _ = source;
         Ok(())

@@ -12,6 +12,7 @@
 //! | `sink::files` | a stream into Parquet | the appends that its files list | files that are never replaced |
 //! | `source::kafka` | Kafka into a stream | the positions of its producers | their epochs |
 //! | `sink::kafka` | a view into Kafka | a comparison | nothing: it stops when its node does not lead |
+//! | `sink::webhook` | a stream or view into requests | its ledger | the producer's epoch, and a check before each request |
 
 mod sink;
 mod source;
@@ -32,6 +33,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use self::task::Task;
 use crate::node::Node;
 
+pub(crate) use self::sink::webhook::ledger_of_sink;
 pub(crate) use self::source::postgres::PostgresSource;
 pub(crate) use self::source::writer::{is_producer_of, stream_of_producer};
 

@@ -7,7 +7,7 @@ use alluvium_base::clock::{self, Stopwatch};
 use alluvium_connectors::files::Store;
 use alluvium_connectors::postgres::replication::remote_name;
 use alluvium_connectors::postgres::{Connection, RemoteTable};
-use alluvium_connectors::{ConnectorError, Method, Settings};
+use alluvium_connectors::{ConnectorError, Endpoint, Method, Settings};
 use alluvium_core::foreign::{ForeignCatalog, ForeignKind, ForeignObject, Link, Remote, Status};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
@@ -27,8 +27,8 @@ use crate::tiering::copy_notice;
 use crate::view::ViewAccessError;
 
 /// The bounds of the wait after a failure, which doubles with each one.
-const BACKOFF_MIN: Duration = Duration::from_millis(250);
-const BACKOFF_MAX: Duration = Duration::from_secs(15);
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(250);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(15);
 
 /// The most characters of an error that the catalog keeps.
 const ERROR_CHARS_MAX: usize = 1_000;
@@ -151,6 +151,7 @@ impl Task {
             Method::Mirror => sink::postgres::run(self).await,
             Method::Consume(options) => source::kafka::run(self, &options).await,
             Method::Publish(key) => sink::kafka::run(self, key.as_deref()).await,
+            Method::Post(options) => sink::webhook::run(self, &options).await,
             Method::Export(interval) => sink::files::run(self, interval).await,
         }
     }
@@ -211,6 +212,10 @@ impl Task {
         Ok(self.node.connectors.store(&self.catalog, remote.server(), &remote.to_string())?)
     }
 
+    pub(super) async fn endpoint(&self) -> Result<Endpoint> {
+        Ok(self.node.connectors.endpoint(&self.catalog, &self.link.remote).await?)
+    }
+
     pub(super) fn settings(&self) -> Result<Settings> {
         let server = self.link.remote.server().unwrap_or_default();
         Ok(self.node.connectors.settings(&self.catalog, server)?)
@@ -245,6 +250,11 @@ impl Task {
     /// Records that the task is behind, unless that is known.
     pub(super) fn behind(&self, since: Time) {
         self.status.lock().behind_since.get_or_insert(since);
+    }
+
+    /// Records a success that has no position of its own, which ends a failure.
+    pub(super) fn recovered(&self) {
+        self.status.lock().is_failing = false;
     }
 
     /// Records progress, which ends a failure.

@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use futures::future::join_all;
 
 use super::{NodeHost, owned};
-use crate::connector::{PostgresSource, is_producer_of, stream_of_producer};
+use crate::connector::{PostgresSource, is_producer_of, ledger_of_sink, stream_of_producer};
 use crate::tiering::copy_notice;
 
 #[async_trait]
@@ -78,6 +78,7 @@ impl ForeignHost for NodeHost {
             Some(_) => {
                 self.postgres(source).map_err(|error| error.to_string())?.remove(is_copy).await
             }
+            None if source.definition.is_webhook() => self.drop_ledger(source).await,
             None => Ok(()),
         };
         for name in self.producers_of(source).await {
@@ -90,7 +91,17 @@ impl ForeignHost for NodeHost {
 }
 
 impl NodeHost {
-    /// Returns the names of the producers that a source has opened.
+    /// Drops the table in which a webhook sink has kept its state.
+    async fn drop_ledger(&self, sink: &ForeignObject) -> Result<(), String> {
+        let table = ledger_of_sink(sink.id);
+        if self.cluster.known().access.owner(&table).is_some() {
+            return Ok(());
+        }
+        let dropped = self.drop_stream(&table, true, true).await;
+        dropped.map_err(|error| format!("{error}; drop the table \"{table}\" later"))
+    }
+
+    /// Returns the names of the producers that a source or sink has opened.
     async fn producers_of(&self, source: &ForeignObject) -> Vec<String> {
         let producers = Vec::from_iter(self.cluster.known().named_producers.iter().copied());
         let names = self.meta.producer_names(producers).await.into_values();

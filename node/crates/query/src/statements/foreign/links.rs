@@ -1,9 +1,9 @@
 //! Creates sources and sinks. Whatever would stop one at its start is refused here instead.
 
-use alluvium_connectors::Method;
 use alluvium_connectors::kafka::check_topic;
 use alluvium_connectors::postgres::Target;
 use alluvium_connectors::postgres::replication::ReplicateOptions;
+use alluvium_connectors::{Method, WebhookOptions};
 use alluvium_core::foreign::replication::SourceTable;
 use alluvium_core::foreign::{Definition, ForeignKind, Link, Remote, Wrapper};
 use alluvium_core::meta::access::Privilege;
@@ -55,9 +55,10 @@ pub(crate) async fn create_link(
         Link { local, remote, files_table: None, options, created_at: context.host.now() };
     if kind == ForeignKind::Sink {
         check_sink(context, &link, &method).await?;
+        let notice = Box::pin(check_endpoint(context, &link.remote)).await?;
         statements::change_foreign(context, name, ForeignChange::Create(Definition::Sink(link)))
             .await?;
-        return Ok(Vec::new());
+        return Ok(Vec::from_iter(notice));
     }
     check_declared(context, &link, declared.as_deref())?;
     let columns = declared.or(columns);
@@ -121,11 +122,18 @@ async fn check_sink(context: &Context, link: &Link, method: &Method) -> Result<(
     context.check_view_rows(std::slice::from_ref(&link.local))?;
     let rows =
         run_sql(context, &format!("SELECT * FROM {} LIMIT 0", qualified(&link.local))).await?;
-    if let Remote::Files { .. } = link.remote {
+    if let Method::Export(_) = method {
         return Ok(context.store(&link.remote)?.check_writable()?);
     }
     let is_table =
         context.host.catalog().get(&link.local).is_some_and(|it| it.definition.schema.is_table());
+    let is_stream = !is_table && context.host.catalog().contains_key(&link.local);
+    if is_stream && let Method::Post(options) = method {
+        return match options.key {
+            Some(_) => Err(SqlError::invalid("the events of a stream have no key; leave it out")),
+            None => Ok(()),
+        };
+    }
     let is_maintained =
         context.host.views().get(&link.local).is_some_and(|it| it.current.definition.materialized);
     if !is_table && !is_maintained {
@@ -134,10 +142,13 @@ async fn check_sink(context: &Context, link: &Link, method: &Method) -> Result<(
             link.local
         )));
     }
-    if let Method::Publish(Some(key)) = method
+    if let Method::Publish(Some(key)) | Method::Post(WebhookOptions { key: Some(key), .. }) = method
         && let Some(name) = key.iter().find(|name| rows.schema.index_of(name).is_err())
     {
         return Err(SqlError::invalid(format!("\"{}\" has no column \"{name}\"", link.local)));
+    }
+    if let Method::Post(_) = method {
+        return Ok(());
     }
     let Remote::Table { server, schema, table } = &link.remote else {
         return topics::open_topic(context, link).await.map(drop);
@@ -147,6 +158,18 @@ async fn check_sink(context: &Context, link: &Link, method: &Method) -> Result<(
         &rows.schema,
     )?;
     Ok(())
+}
+
+/// Checks the address and the secret of a webhook. Returns a notice if it has no secret.
+async fn check_endpoint(context: &Context, remote: &Remote) -> Result<Option<String>, SqlError> {
+    if !remote.is_web_address() {
+        return Ok(None);
+    }
+    let connectors = context.host.connectors()?;
+    let endpoint = connectors.endpoint(&context.host.foreign(), remote).await?;
+    let notice = "requests are not signed; for that, the sink needs a server of the wrapper http \
+                  that covers its address and has a signing_secret";
+    Ok((!endpoint.is_signed()).then(|| notice.to_owned()))
 }
 
 /// Checks a source that replicates one table.

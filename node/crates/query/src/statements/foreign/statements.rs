@@ -150,7 +150,7 @@ pub(crate) async fn drop_checked(
         }
         if let Some(notice) = retired {
             notices.push(notice);
-        } else if kind == ForeignKind::Source {
+        } else if kind == ForeignKind::Source || object.definition.is_webhook() {
             notices.extend(context.host.clean_up(object).await.err());
         }
     }

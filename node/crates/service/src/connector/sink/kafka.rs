@@ -68,7 +68,10 @@ pub(in crate::connector) async fn run(task: &Task, key: Option<&[String]>) -> Re
 }
 
 /// Returns the key's columns, and the flags `counts_rows` and `has_copies` of a [`Publisher`].
-fn key_columns(task: &Task, named: Option<&[String]>) -> Result<(Vec<usize>, bool, bool)> {
+pub(super) fn key_columns(
+    task: &Task,
+    named: Option<&[String]>,
+) -> Result<(Vec<usize>, bool, bool)> {
     let (reader, view) = (&task.node.view_reader, &task.link.local);
     let (schema, own, counts_rows) = match reader.stored(view)? {
         Some((_, rows)) => (rows.schema, rows.key, true),
@@ -197,7 +200,7 @@ impl Publisher<'_> {
 }
 
 /// Returns each row as a JSON object.
-fn objects(rows: &RecordBatch) -> Result<Vec<Bytes>> {
+pub(super) fn objects(rows: &RecordBatch) -> Result<Vec<Bytes>> {
     if rows.num_columns() == 0 {
         return Ok(vec![Bytes::from_static(b"{}"); rows.num_rows()]);
     }

@@ -5,3 +5,4 @@ pub(super) mod files;
 pub(super) mod kafka;
 pub(super) mod postgres;
 mod postgres_watch;
+pub(super) mod webhook;

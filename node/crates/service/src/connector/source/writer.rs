@@ -1,4 +1,5 @@
-//! The producer through which a source appends, one batch at a time.
+//! The producer through which a source appends, or a webhook sink keeps its state, one batch at a
+//! time.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use crate::append::{AppendService, Input};
 use crate::client::ClientContext;
 use crate::connector::task::{Result, Task};
 
-pub(super) struct Writer {
+pub(in crate::connector) struct Writer {
     appends: Arc<AppendService>,
     owner: Caller,
     stream: String,
@@ -40,9 +41,14 @@ pub(super) fn table_producer(source: u64, link: &Link, table: StreamId) -> Strin
     if matches!(link.remote, Remote::Schema { .. }) { format!("{only}:{}", table.0) } else { only }
 }
 
-/// Returns true for the name of any producer of a source.
-pub(crate) fn is_producer_of(source: u64, name: &str) -> bool {
-    format!("{name}:").starts_with(&format!("source:{source}:"))
+/// Returns the name of the producer of a webhook sink.
+pub(in crate::connector) fn sink_producer(sink: u64) -> String {
+    format!("sink:{sink}")
+}
+
+/// Returns true for the name of any producer of a source or sink.
+pub(crate) fn is_producer_of(id: u64, name: &str) -> bool {
+    format!("{name}:").starts_with(&format!("source:{id}:")) || name == sink_producer(id)
 }
 
 /// Returns the stream or table to which a producer of a source writes, unless the source
@@ -60,7 +66,11 @@ impl Writer {
     }
 
     /// Like [`Writer::open`], with the producer that has this name.
-    pub(super) async fn open_as(task: &Task, stream: &str, name: &str) -> Result<Writer> {
+    pub(in crate::connector) async fn open_as(
+        task: &Task,
+        stream: &str,
+        name: &str,
+    ) -> Result<Writer> {
         let writer = Writer::new(&task.node.appends, &task.caller, stream, name).await?;
         // `PAUSE` and `DROP` fence only the epochs that were opened before them.
         task.check_in_charge().await?;
@@ -125,7 +135,11 @@ impl Writer {
     }
 
     /// Appends rows, and with them the position from which the source resumes.
-    pub(super) async fn append(&mut self, rows: impl Into<Input>, position: u64) -> Result<()> {
+    pub(in crate::connector) async fn append(
+        &mut self,
+        rows: impl Into<Input>,
+        position: u64,
+    ) -> Result<()> {
         let ProducerEpoch { id, epoch, next, .. } = self.producer;
         let stamp = ProducerSequence { producer: id, epoch, sequence: next, position };
         let appends = &self.appends;
