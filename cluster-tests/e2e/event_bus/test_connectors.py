@@ -127,12 +127,12 @@ class Connectors:
             time.sleep(0.005)
 
         stop, count = self.background(send), "SELECT count(*) FROM numbers"
-        for _ in range(4):
-            leader = self.leader(nodes)
-            before = once_available(lambda node=leader: node.sql(count))
-            until(lambda node=leader, before=before: before < node.sql(count))
-            leader.kill()
-            leader.start()
+        for kind, name in [("source", "numbers"), ("sink", "sums")] * 2:
+            runner = self.runner(nodes, kind, name)
+            before = once_available(lambda node=runner: node.sql(count))
+            until(lambda node=runner, before=before: before < node.sql(count))
+            runner.kill()
+            runner.start()
         stop()
         self.assertEqual(producer.flush(60), 0)
         last = next(counter) - 1

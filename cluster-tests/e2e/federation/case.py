@@ -43,11 +43,12 @@ class Case(unittest.TestCase):
         self.addCleanup(subprocess.run, ["umount", "--lazy", disk], check=True)
         return node
 
-    def leader(self, nodes):
-        """Returns the node that runs the sources and sinks."""
+    def runner(self, nodes, kind, name):
+        """Returns the node that runs a source or sink."""
+        series = f'link_lag_seconds{{kind="{kind}",name="{name}"'
 
         def find():
-            running = [node for node in nodes if "link_lag_seconds{" in node.metrics()]
+            running = [node for node in nodes if series in node.metrics()]
             return running[0] if len(running) == 1 else False
 
         return until(find)

@@ -41,7 +41,8 @@ class Sinks(Case):
         for number in range(ROUNDS):
             for _ in range(15):
                 once_available(write)
-            victim = postgres if number % 2 else self.leader(nodes)
+            sink = "best" if number % 4 else "totals"
+            victim = postgres if number % 2 else self.runner(nodes, "sink", sink)
             victim.kill()
             victim.start()
         for _ in range(10):
@@ -132,7 +133,7 @@ class Sinks(Case):
                 f"CREATE SINK s{number} FROM events INTO '{url}' WITH (interval = '100ms')"
             )
         for number in range(ROUNDS):
-            victim = self.leader(nodes)
+            victim = self.runner(nodes, "sink", f"s{number % len(places)}")
             once_available(lambda: nodes[0].sql("SELECT count(*) FROM events"))
             nodes[0].sql(
                 f"INSERT INTO events SELECT * FROM generate_series({number}0000, {number}9999)"

@@ -48,7 +48,8 @@ class Replication(Case):
         for number in range(ROUNDS):
             with postgres.pgbench("--no-vacuum", "--client=2", "--time=4", "--rate=400"):
                 time.sleep(seeded.uniform(0.2, 3))
-                victim = postgres if number % 3 == 2 else self.leader(nodes)
+                source = seeded.choice(["accounts", "tellers", "history"])
+                victim = postgres if number % 3 == 2 else self.runner(nodes, "source", source)
                 victim.kill()
                 time.sleep(seeded.uniform(0, 2))
                 victim.start()
@@ -65,7 +66,8 @@ class Replication(Case):
         before, [(_, generation)] = nodes[0].sql(view), nodes[0].sql(current)
         postgres.kill()
         self.fails_with(nodes[0], "source", "accounts", 'server "bank"')
-        until(lambda: self.assertIn('state="failing"', self.leader(nodes).metrics()))
+        runner = self.runner(nodes, "source", "accounts")
+        until(lambda: self.assertIn('name="accounts",state="failing"', runner.metrics()))
         nodes[0].sql("REBUILD VIEW by_teller")
         until(lambda: self.assertEqual(nodes[0].sql(current), [("serving", generation + 1)]))
         self.assertEqual(nodes[0].sql(view), before)
@@ -178,7 +180,7 @@ class Loading(Case):
             CREATE SOURCE events FROM 's3://lake/in/' INTO events WITH (interval = '100ms')""")
         content = ("n\n" + "".join(f"{n}\n" for n in range(200_000))).encode()
         for number in range(ROUNDS):
-            victim = self.leader(nodes)
+            victim = self.runner(nodes, "source", "events")
             s3.put(f"in/round={number}/a.csv", content)
             begun = f"SELECT 1 FROM events WHERE round = {number} LIMIT 1"
             until(lambda begun=begun: nodes[0].sql(begun) == [(1,)])

@@ -102,6 +102,11 @@ async fn webhooks_deliver_at_least_once() -> Result<()> {
 }
 
 #[tokio::test]
+async fn sources_and_sinks_are_spread_over_the_nodes() -> Result<()> {
+    run("test_placement").await
+}
+
+#[tokio::test]
 async fn segments_move_to_an_object_store() -> Result<()> {
     run("test_tiering").await
 }

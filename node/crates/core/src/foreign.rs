@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::replication::{Replication, SourceTable};
+use crate::ids::NodeId;
 use crate::schema::Column;
 use crate::time::Time;
 
@@ -176,6 +177,8 @@ pub struct ForeignObject {
     pub status: Status,
     /// The state of the tables of a source that replicates.
     pub replication: Replication,
+    /// The node that runs a source or sink in place of the usual one.
+    pub stand_in: StandIn,
 }
 
 impl ForeignKind {
@@ -385,5 +388,24 @@ impl ForeignObject {
             (false, false, false) => "copying",
             (false, false, true) => "running",
         }
+    }
+}
+
+/// The node that runs a source or sink in place of one that the leader cannot reach.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StandIn {
+    /// The node, if there is one now.
+    pub node: Option<NodeId>,
+    /// The number of stand-ins so far. It tells a node that one has come and gone unnoticed.
+    pub count: u64,
+}
+
+impl StandIn {
+    /// Names another node, or none.
+    pub(crate) fn set(&mut self, node: Option<NodeId>) {
+        if node.is_some() && node != self.node {
+            self.count = self.count.saturating_add(1);
+        }
+        self.node = node;
     }
 }

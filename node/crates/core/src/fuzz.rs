@@ -192,6 +192,7 @@ fn foreign() -> Vec<MetaCommand> {
         ForeignChange::Create(source),
         ForeignChange::ReportTables { id: 5, attempt: 1, tables },
         ForeignChange::Repair("orders".into()),
+        ForeignChange::StandIn(ForeignKind::Sink, Some(NodeId(1))),
     ];
     let file = TieredFile { id: 1, first: Offset(0), end: Offset(2), deleted: 0 };
     let tier = [TierChange::Begin(1), TierChange::Commit(file), TierChange::Suspect(NodeId(1))]

@@ -131,7 +131,7 @@ pub struct Gauges {
     pub nodes: Family<MemberLabels, Gauge>,
     /// The lag of each source and sink, on the node that runs them.
     pub link_lag_seconds: Family<LinkLabels, Gauge>,
-    /// The log that PostgreSQL keeps for each source, likewise.
+    /// The log that PostgreSQL keeps for each source, on the leader of the meta group.
     pub source_retained_wal_bytes: Family<SourceLabels, Gauge>,
     /// Bytes read from tiered storage since the start.
     pub tier_read_bytes: Gauge,

@@ -11,7 +11,10 @@ use super::command::MetaCommand;
 use super::outcome::MetaOutcome;
 use super::version::{FEDERATION, KAFKA};
 use crate::foreign::replication::{Replication, Statuses};
-use crate::foreign::{Definition, ForeignCatalog, ForeignKind, ForeignObject, Status, Wrapper};
+use crate::foreign::{
+    Definition, ForeignCatalog, ForeignKind, ForeignObject, StandIn, Status, Wrapper,
+};
+use crate::ids::NodeId;
 use crate::time::Time;
 
 /// Maximum number of foreign objects. Every node holds all of them in memory.
@@ -50,6 +53,8 @@ pub enum ForeignChange {
     },
     /// Makes a source compare the local table with this name.
     Repair(String),
+    /// Names the [`StandIn`] of a source or sink, or withdraws it.
+    StandIn(ForeignKind, Option<NodeId>),
 }
 
 /// The reason why a command does not fit the existing foreign objects.
@@ -82,6 +87,7 @@ impl ForeignChange {
             ForeignChange::Create(it) | ForeignChange::Replace(it) => it.kind(),
             ForeignChange::Drop(kind)
             | ForeignChange::Pause(kind, _)
+            | ForeignChange::StandIn(kind, _)
             | ForeignChange::Report(kind, ..) => *kind,
             ForeignChange::ReportTables { .. } | ForeignChange::Repair(_) => ForeignKind::Source,
         }
@@ -163,7 +169,15 @@ impl Meta {
                 let status = Status { behind_since, ..Status::default() };
                 let id = allocate_id(&mut self.next_stream);
                 let replication = Replication::default();
-                ForeignObject { id, name, definition, is_paused: false, status, replication }
+                ForeignObject {
+                    id,
+                    name,
+                    definition,
+                    is_paused: false,
+                    status,
+                    replication,
+                    stand_in: StandIn::default(),
+                }
             }
             ForeignChange::Replace(definition) => {
                 self.check_uses(&definition)?;
@@ -197,6 +211,11 @@ impl Meta {
                 object.replication.request_repair(table);
                 without_former_tables(object)
             }
+            ForeignChange::StandIn(_, node) => {
+                let mut object = existing?;
+                object.stand_in.set(node);
+                object
+            }
         }))
     }
 
@@ -221,6 +240,7 @@ impl Meta {
             object.is_paused = object.definition.link().is_some();
             object.status.is_following &= object.definition.kind() != ForeignKind::Sink;
             object.replication.restore();
+            object.stand_in.set(None);
             (key.clone(), Arc::new(object))
         });
         Arc::new(paused.collect())

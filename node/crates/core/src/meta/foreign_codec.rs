@@ -8,8 +8,10 @@
 //!             4, report: id u64 | status
 //!             5, report tables: id u64 | attempt u64 | statuses
 //!             6, repair: table text
+//!             7, stand-in: node
 //! objects:    count u32 | each: id u64 | name text | kind u8 | definition | flags u8 | status |
-//!             replication, if the flags have 2; 1 means paused
+//!             replication, if the flags have 2 | stand-in: node | count u64, if they have 4;
+//!             1 means paused
 //! definition: secret: bytes
 //!             server: wrapper u8 | options | secrets as options
 //!             table:  remote | columns, as a stream's schema | options
@@ -23,10 +25,11 @@
 //! options:    count u32 | each: name text | value text
 //! status:     following flag | position text | behind: time | failing flag | error: time | text
 //! time:       present flag | i64 if present
+//! node:       present flag | u64 if present
 //! ```
 //!
-//! Changes 5 and 6, flag 2 and remote 3 need cluster version 11. [`crate::foreign::replication`]
-//! encodes `statuses` and `replication`.
+//! Changes 5 to 7, flags 2 and 4 and remote 3 need cluster version 11.
+//! [`crate::foreign::replication`] encodes `statuses` and `replication`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,8 +41,9 @@ use crate::codec::{Malformed, Reader, Writer};
 use crate::foreign::replication::{Replication, SourceTable, decode_statuses, encode_statuses};
 use crate::foreign::{
     Definition, ForeignCatalog, ForeignKind, ForeignObject, ForeignTable, Link, Options, Remote,
-    Server, Status, Wrapper,
+    Server, StandIn, Status, Wrapper,
 };
+use crate::ids::NodeId;
 use crate::time::Time;
 
 const CREATE: u8 = 0;
@@ -49,9 +53,11 @@ const PAUSE: u8 = 3;
 const REPORT: u8 = 4;
 const REPORT_TABLES: u8 = 5;
 const REPAIR: u8 = 6;
+const STAND_IN: u8 = 7;
 
 const PAUSED: u8 = 1;
 const HAS_REPLICATION: u8 = 2;
+const HAS_STAND_IN: u8 = 4;
 
 const TABLE: u8 = 0;
 const FILES: u8 = 1;
@@ -72,6 +78,7 @@ impl ForeignCommand {
             ForeignChange::Report(..) => REPORT,
             ForeignChange::ReportTables { .. } => REPORT_TABLES,
             ForeignChange::Repair(_) => REPAIR,
+            ForeignChange::StandIn(..) => STAND_IN,
         });
         writer.u8(self.change.kind() as u8);
         match &self.change {
@@ -88,12 +95,13 @@ impl ForeignCommand {
                 encode_statuses(writer, tables);
             }
             ForeignChange::Repair(table) => writer.text(table),
+            ForeignChange::StandIn(_, node) => encode_node(writer, *node),
         }
     }
 
     pub(super) fn decode(reader: &mut Reader<'_>) -> Result<ForeignCommand, Malformed> {
         let name = reader.text()?.to_owned();
-        let change = tag(reader, REPAIR, "change to a foreign object")?;
+        let change = tag(reader, STAND_IN, "change to a foreign object")?;
         let kind = decode_kind(reader, &name)?;
         let change = match change {
             CREATE => ForeignChange::Create(decode_definition(reader, kind, &name)?),
@@ -101,6 +109,7 @@ impl ForeignCommand {
             DROP => ForeignChange::Drop(kind),
             PAUSE => ForeignChange::Pause(kind, decode_time(reader)?),
             REPORT => ForeignChange::Report(kind, reader.u64()?, decode_status(reader)?),
+            STAND_IN => ForeignChange::StandIn(kind, decode_node(reader)?),
             _ if kind != ForeignKind::Source => {
                 return Err(Malformed::inconsistent("only a source has tables"));
             }
@@ -123,10 +132,18 @@ pub(super) fn encode_objects(writer: &mut Writer, objects: &ForeignCatalog) {
         writer.u8(object.definition.kind() as u8);
         encode_definition(writer, &object.definition);
         let has_replication = object.replication != Replication::default();
-        writer.u8(u8::from(object.is_paused) | if has_replication { HAS_REPLICATION } else { 0 });
+        let has_stand_in = object.stand_in != StandIn::default();
+        let mut flags = u8::from(object.is_paused);
+        flags |= if has_replication { HAS_REPLICATION } else { 0 };
+        flags |= if has_stand_in { HAS_STAND_IN } else { 0 };
+        writer.u8(flags);
         encode_status(writer, &object.status);
         if has_replication {
             object.replication.encode(writer);
+        }
+        if has_stand_in {
+            encode_node(writer, object.stand_in.node);
+            writer.u64(object.stand_in.count);
         }
     }
 }
@@ -137,7 +154,8 @@ pub(super) fn decode_objects(reader: &mut Reader<'_>) -> Result<ForeignCatalog, 
         let (id, name) = (reader.u64()?, reader.text()?.to_owned());
         let kind = decode_kind(reader, &name)?;
         let definition = decode_definition(reader, kind, &name)?;
-        let flags = tag(reader, PAUSED | HAS_REPLICATION, "flags of a foreign object")?;
+        let flags =
+            tag(reader, PAUSED | HAS_REPLICATION | HAS_STAND_IN, "flags of a foreign object")?;
         let is_paused = flags & PAUSED != 0;
         let status = decode_status(reader)?;
         let replication = if flags & HAS_REPLICATION == 0 {
@@ -145,7 +163,13 @@ pub(super) fn decode_objects(reader: &mut Reader<'_>) -> Result<ForeignCatalog, 
         } else {
             Replication::decode(reader)?
         };
-        let object = ForeignObject { id, name, definition, is_paused, status, replication };
+        let stand_in = if flags & HAS_STAND_IN == 0 {
+            StandIn::default()
+        } else {
+            StandIn { node: decode_node(reader)?, count: reader.u64()? }
+        };
+        let object =
+            ForeignObject { id, name, definition, is_paused, status, replication, stand_in };
         objects.insert(object.key(), Arc::new(object));
     }
     Ok(Arc::new(objects))
@@ -304,6 +328,17 @@ fn encode_time(writer: &mut Writer, time: Option<Time>) {
 
 fn decode_time(reader: &mut Reader<'_>) -> Result<Option<Time>, Malformed> {
     reader.flag()?.then(|| reader.i64().map(Time)).transpose()
+}
+
+fn encode_node(writer: &mut Writer, node: Option<NodeId>) {
+    writer.flag(node.is_some());
+    if let Some(node) = node {
+        writer.u64(node.0);
+    }
+}
+
+fn decode_node(reader: &mut Reader<'_>) -> Result<Option<NodeId>, Malformed> {
+    reader.flag()?.then(|| reader.u64().map(NodeId)).transpose()
 }
 
 fn value(reader: &mut Reader<'_>) -> Result<String, Malformed> {

@@ -63,6 +63,7 @@ pub mod placement;
 pub mod plan;
 mod rename;
 mod revision;
+pub mod runners;
 mod schema_codec;
 mod schemas;
 mod stored_plans;

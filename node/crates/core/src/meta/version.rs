@@ -85,6 +85,10 @@ pub const TRANSACTIONS: u32 = 11;
 /// From this version on, a source can copy many tables of PostgreSQL, and readers obey its gates.
 pub const SCHEMA_SOURCES: u32 = 11;
 
+/// From this version on, sources and sinks are spread over the nodes. Before, the leader of the
+/// meta group runs them all.
+pub const SPREAD_LINKS: u32 = 11;
+
 /// From this version on, a sink can post to a web address.
 const WEBHOOKS: u32 = 11;
 
@@ -229,6 +233,9 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
             change: ForeignChange::ReportTables { .. } | ForeignChange::Repair(_),
             ..
         }) => ("track the tables of a source", SCHEMA_SOURCES),
+        MetaCommand::Foreign(ForeignCommand { change: ForeignChange::StandIn(..), .. }) => {
+            ("move a source or sink", SPREAD_LINKS)
+        }
         MetaCommand::Foreign(ForeignCommand {
             change: ForeignChange::Create(it) | ForeignChange::Replace(it),
             ..

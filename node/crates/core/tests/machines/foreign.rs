@@ -1,15 +1,18 @@
 //! Foreign objects, and the files in tiered storage.
 
+use std::collections::BTreeMap;
+
 use alluvium_core::foreign::replication::{Gate, SourceTable, TableState, TableStatus, notices};
 use alluvium_core::foreign::{
-    Definition, ForeignKind, ForeignTable, Link, Options, Remote, Server, Status, Wrapper,
+    Definition, ForeignKind, ForeignTable, Link, Options, Remote, Server, StandIn, Status, Wrapper,
 };
 use alluvium_core::ids::{GroupId, Index, NodeId, Offset, PartitionNumber};
 use alluvium_core::meta::access::{Object, Privilege};
+use alluvium_core::meta::runners::first_choice;
 use alluvium_core::meta::version::{SCHEMA_SOURCES, TIER_SUSPECTS};
 use alluvium_core::meta::{
-    FEDERATION, ForeignChange, ForeignCommand, KAFKA, Meta, MetaCommand, MetaOutcome, NotAdmitted,
-    TABLES, TierChange, TieredFile,
+    Addresses, FEDERATION, ForeignChange, ForeignCommand, KAFKA, Member, MemberState, Meta,
+    MetaCommand, MetaOutcome, NotAdmitted, TABLES, TierChange, TieredFile,
 };
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType};
@@ -157,6 +160,46 @@ fn an_older_cluster_takes_none_of_it() {
     let wrapper = grant(Privilege::Select, &Object::Table(Wrapper::S3.key()));
     assert!(matches!(run(&mut meta, &wrapper), MetaOutcome::AccessRefused(_)));
     assert_eq!(run(&mut at_version(FEDERATION), &wrapper), MetaOutcome::AccessChanged);
+}
+
+/// Returns the runners of 400 links among four members, of which the last is as given.
+fn runners(state: MemberState, alive: bool) -> Vec<NodeId> {
+    let mut members = BTreeMap::new();
+    for id in 1..=4 {
+        let member = Member {
+            node: NodeId(id),
+            name: String::new(),
+            addresses: Addresses::default(),
+            locality: Vec::new(),
+            state: if id == 4 { state } else { MemberState::Active },
+            alive: id != 4 || alive,
+            changed_at: Time(0),
+            versions: (1, 1),
+            token: 0,
+        };
+        members.insert(member.node, member);
+    }
+    (0..400).map(|link| first_choice(link, members.values()).unwrap()).collect()
+}
+
+#[test]
+fn links_are_spread_and_a_node_takes_only_its_share_with_it() {
+    let before = runners(MemberState::Active, true);
+    for id in 1..=4 {
+        let share = before.iter().filter(|node| node.0 == id).count();
+        assert!((60..140).contains(&share), "node {id} has {share}");
+    }
+    let absences = [
+        (MemberState::Active, false),
+        (MemberState::Draining, true),
+        (MemberState::Leaving, true),
+        (MemberState::Removed, true),
+    ];
+    for (state, alive) in absences {
+        for (old, new) in before.iter().zip(runners(state, alive)) {
+            assert_eq!(*old != new, *old == NodeId(4));
+        }
+    }
 }
 
 /// The bytes are those of cluster version 10. Later releases must decode them alike.
@@ -331,6 +374,24 @@ fn a_source_of_a_schema_needs_its_cluster_version_and_keeps_its_stored_form() {
     }
     let stored = [report, b"\x01\0\0\0\x01\0\0\0b\x01\0\0\0\0\0\0\0"].concat();
     assert!(meta.checkpoint().windows(stored.len()).any(|bytes| bytes == stored));
+    assert_eq!(Meta::restore(&meta.checkpoint()).as_ref(), Ok(&meta));
+}
+
+/// The bytes are those of cluster version 11. Later releases must decode them alike.
+#[test]
+fn a_stand_in_is_counted_once_and_keeps_its_stored_form() {
+    let stand_in = |node| change("a", ForeignChange::StandIn(ForeignKind::Source, node));
+    let named = stand_in(Some(NodeId(9)));
+    assert!(named.encode().ends_with(b"\x07\x03\x01\x09\0\0\0\0\0\0\0"));
+    assert!(matches!(at_version(KAFKA).admit(&named), Err(NotAdmitted::ClusterVersionTooLow(_))));
+
+    let (mut meta, _) = with_schema_source();
+    run(&mut meta, &named);
+    run(&mut meta, &named);
+    let stored: &[u8] = b"\x01\x09\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0";
+    assert!(meta.checkpoint().windows(stored.len()).any(|bytes| bytes == stored));
+    run(&mut meta, &stand_in(None));
+    assert_eq!(meta.foreign()["source a"].stand_in, StandIn { node: None, count: 1 });
     assert_eq!(Meta::restore(&meta.checkpoint()).as_ref(), Ok(&meta));
 }
 

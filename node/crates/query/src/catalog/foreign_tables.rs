@@ -3,12 +3,13 @@
 use alluvium_core::foreign::{
     Definition, ForeignCatalog, ForeignKind, ForeignObject, Options, Remote,
 };
+use alluvium_core::ids::NodeId;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::time::Time;
 use alluvium_sql::error::SqlError;
 use arrow::array::RecordBatch;
 
-use super::system::{Rows, big, maybe_text, text, time};
+use super::system::{Rows, big, maybe_big, maybe_text, text, time};
 use crate::rights::Rights;
 
 /// Returns the kind of object that a system table lists, if it is one of these tables.
@@ -21,6 +22,7 @@ pub(super) fn table(
     catalog: &ForeignCatalog,
     rights: &Rights,
     now: Time,
+    runner: &dyn Fn(&ForeignObject) -> Option<NodeId>,
 ) -> Result<RecordBatch, SqlError> {
     let operates = rights.on_cluster(Privilege::Operate).is_ok();
     let is_seen =
@@ -54,11 +56,13 @@ pub(super) fn table(
             .add("last_error", maybe_text(statuses().map(|it| Some(it.last_error.clone()?.1))))
             .add("last_error_at", time(statuses().map(|it| Some(it.last_error.as_ref()?.0)))),
     };
-    rows.add(
-        "owner",
-        maybe_text(objects.iter().map(|it| rights.access().owner(&it.key()).map(str::to_owned))),
-    )
-    .build()
+    let owners = objects.iter().map(|it| rights.access().owner(&it.key()).map(str::to_owned));
+    let rows = rows.add("owner", maybe_text(owners));
+    if !matches!(kind, ForeignKind::Source | ForeignKind::Sink) {
+        return rows.build();
+    }
+    let nodes = objects.iter().map(|object| runner(object).filter(|_| !object.is_paused));
+    rows.add("node", maybe_big(nodes.map(|node| Some(node?.0)))).build()
 }
 
 /// Lists the tables of the sources that replicate.

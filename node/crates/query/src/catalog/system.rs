@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use alluvium_core::foreign::ForeignObject;
 use alluvium_core::meta::DroppedStream;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
@@ -61,7 +62,8 @@ pub(crate) async fn table(
     name: &str,
 ) -> Result<RecordBatch, SqlError> {
     if let Some(kind) = foreign_tables::kind_in(name) {
-        return foreign_tables::table(kind, &host.foreign(), rights, host.now());
+        let runner = |link: &ForeignObject| host.link_runner(link);
+        return foreign_tables::table(kind, &host.foreign(), rights, host.now(), &runner);
     }
     let operates = || rights.on_cluster(Privilege::Operate);
     let sees = |name: &str| rights.sees(name);
@@ -117,7 +119,7 @@ pub(crate) async fn table(
 /// Returns an empty table of schema `system`, without calling the host.
 pub(crate) fn empty_table(name: &str) -> Result<RecordBatch, SqlError> {
     if let Some(kind) = foreign_tables::kind_in(name) {
-        return foreign_tables::table(kind, &Arc::default(), &no_rights(), Time(0));
+        return foreign_tables::table(kind, &Arc::default(), &no_rights(), Time(0), &|_| None);
     }
     match name {
         "source_tables" => foreign_tables::source_tables(&Arc::default(), &no_rights()),

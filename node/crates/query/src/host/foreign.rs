@@ -5,6 +5,7 @@ use std::sync::Arc;
 use alluvium_connectors::Connectors;
 use alluvium_core::foreign::replication::{SourceTable, notices};
 use alluvium_core::foreign::{ForeignCatalog, ForeignObject, Remote};
+use alluvium_core::ids::NodeId;
 use alluvium_core::meta::ForeignCommand;
 use alluvium_core::time::Time;
 use alluvium_sql::error::SqlError;
@@ -35,6 +36,12 @@ pub trait ForeignHost: Send + Sync {
     /// Returns the current foreign objects.
     fn foreign(&self) -> ForeignCatalog {
         ForeignCatalog::default()
+    }
+
+    /// Returns the node that runs a source or sink, unless that is paused.
+    fn link_runner(&self, link: &ForeignObject) -> Option<NodeId> {
+        let _ = link;
+        None
     }
 
     /// Returns the connectors.

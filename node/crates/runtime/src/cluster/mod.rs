@@ -16,10 +16,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use alluvium_base::metrics::ReplicationMetrics;
-use alluvium_core::foreign::ForeignCatalog;
+use alluvium_core::foreign::{ForeignCatalog, ForeignObject};
 use alluvium_core::ids::{GroupId, NodeId, ProducerId, StreamId, ViewId};
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::holds::Holds;
+use alluvium_core::meta::runners::runner;
+use alluvium_core::meta::version::SPREAD_LINKS;
 use alluvium_core::meta::{Deletions, Revision, TierCatalog};
 use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
 use alluvium_core::replica::Sites;
@@ -309,6 +311,15 @@ impl Cluster {
             .filter(|it| matches!(it.state, MemberState::Active | MemberState::Draining));
         let members = Vec::from_iter(staying.map(|it| (it.node, alive.contains(&it.node))));
         sharding.holders(view.id, shard, &members)
+    }
+
+    /// Returns the node that runs a source or sink, unless that is paused.
+    pub fn link_runner(&self, link: &ForeignObject) -> Option<NodeId> {
+        let known = self.known.load();
+        if known.version < SPREAD_LINKS {
+            return self.owner(GroupId::META);
+        }
+        runner(link, &known.members)
     }
 
     /// Returns the other nodes to try when a group's owner is unknown: its current and planned

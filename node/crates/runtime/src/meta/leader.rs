@@ -1,12 +1,14 @@
 //! The meta leader's background duties: reconfiguring its own group, tracking node liveness and
 //! planning replica placement.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
 use alluvium_base::clock::{Moment, Stopwatch};
 use alluvium_core::ids::{GroupId, Index, NodeId};
+use alluvium_core::meta::runners::due_stand_ins;
+use alluvium_core::meta::version::SPREAD_LINKS;
 use alluvium_core::meta::{Member, MemberState, MetaCommand, NodeReport, plan};
 use alluvium_core::replica::{Fetch, Goal, Input};
 use alluvium_core::time::Time;
@@ -16,6 +18,9 @@ use crate::replication::snapshot_fetch::FetchedCheckpoint;
 
 /// A node without a heartbeat for this long is marked as not alive.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// A node whose link is broken loses its sources and sinks after this long without a heartbeat.
+const ABSENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Ticks between two planning rounds.
 const PLAN_TICKS: u32 = 10;
@@ -105,7 +110,24 @@ impl MetaActor {
         if commands.is_empty() {
             commands = plan(meta, self.dead_after, at, &self.leading.reports);
         }
+        if SPREAD_LINKS <= meta.cluster_version() {
+            commands.extend(due_stand_ins(meta, &self.absent_nodes()));
+        }
         commands
+    }
+
+    /// Returns the nodes whose link is broken and that send no heartbeats. A new leader does not
+    /// wait for a first one, since it would have to withdraw the stand-ins until then.
+    fn absent_nodes(&self) -> BTreeSet<NodeId> {
+        let mut absent = BTreeSet::new();
+        for (node, heard) in &self.leading.heard {
+            let has_reported = self.leading.reports.contains_key(node);
+            let is_silent = !has_reported || ABSENCE_MAX <= heard.elapsed();
+            if is_silent && !self.cluster.is_linked(*node) {
+                absent.insert(*node);
+            }
+        }
+        absent
     }
 
     /// Moves the meta group towards its planned voters. All other members become learners, so that

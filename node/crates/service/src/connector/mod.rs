@@ -1,7 +1,8 @@
-//! Runs the sources and sinks, on the leader of the meta group.
+//! Runs this node's [share](alluvium_core::foreign::placement) of the sources and sinks.
 //!
 //! Each is a [`Task`] that may be cancelled at any point, and is started again after a failure, a
-//! change of leader, or a change to anything that it uses. What makes that safe is the task's own:
+//! move to another node, or a change to anything that it uses. A node that is frozen or cut off
+//! learns of a move late, and runs the task meanwhile. What makes that safe is the task's own:
 //!
 //! | module | copies | resumes from | excludes its former self by |
 //! |---|---|---|---|
@@ -11,7 +12,7 @@
 //! | `sink::postgres` | a view into PostgreSQL | a comparison | an advisory lock |
 //! | `sink::files` | a stream into Parquet | the appends that its files list | files that are never replaced |
 //! | `source::kafka` | Kafka into a stream | the positions of its producers | their epochs |
-//! | `sink::kafka` | a view into Kafka | a comparison | nothing: it stops when its node does not lead |
+//! | `sink::kafka` | a view into Kafka | a comparison | a check before each write |
 //! | `sink::webhook` | a stream or view into requests | its ledger | the producer's epoch, and a check before each request |
 
 mod sink;
@@ -24,10 +25,11 @@ use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::foreign::{Definition, ForeignCatalog, ForeignObject, Status};
-use alluvium_core::ids::{GroupId, ViewId};
+use alluvium_core::ids::ViewId;
 use alluvium_core::meta::version::SCHEMA_SOURCES;
 use alluvium_core::meta::{ForeignChange, ForeignCommand, MetaCommand};
 use alluvium_core::stream::StreamDefinition;
+use alluvium_core::time::Time;
 use tokio::task::{JoinHandle, JoinSet};
 
 use self::task::Task;
@@ -53,6 +55,11 @@ struct Premises {
     has_gates: bool,
     view: Option<ViewId>,
     is_permitted: bool,
+    /// The last change to this node's liveness or state. Another node may have run the task before
+    /// that, even if this one has noticed no move.
+    member_since: Option<Time>,
+    /// The number of stand-ins so far, for the same reason.
+    stand_ins: u64,
 }
 
 struct Running {
@@ -60,6 +67,8 @@ struct Running {
     premises: Premises,
     handle: JoinHandle<()>,
     reported: Stopwatch,
+    /// The report that is under way, if any.
+    reporting: JoinSet<()>,
 }
 
 impl Drop for Running {
@@ -75,10 +84,16 @@ pub async fn run(node: Arc<Node>) {
     watch.spawn(source::postgres::slot::watch(Arc::clone(&node)));
     let mut running: BTreeMap<u64, Running> = BTreeMap::new();
     while !node.is_stopping() {
+        // A task starts from the status in the catalog, which is old on a node that has been away.
+        let may_take_over = has_unstarted(&node, &running)
+            && node.availability().is_ok()
+            && node.meta.catch_up().await.is_ok();
         let (catalog, mut before) =
             (node.cluster.known().foreign.clone(), std::mem::take(&mut running));
-        let wanted = catalog.values().filter(|it| is_leader(&node) && !it.is_paused);
-        for object in wanted {
+        for object in catalog.values().filter(|object| runs_here(&node, object)) {
+            if !may_take_over && !before.contains_key(&object.id) {
+                continue;
+            }
             let Some(task) = Task::new(&node, &catalog, object) else { continue };
             let premises = Premises::of(&task, &catalog, object);
             let kept = before
@@ -87,23 +102,34 @@ pub async fn run(node: Arc<Node>) {
             let mut current = kept.unwrap_or_else(|| {
                 let task = Arc::new(task);
                 let handle = tokio::spawn(Arc::clone(&task).run());
-                Running { task, premises, handle, reported: Stopwatch::start() }
+                let reporting = JoinSet::new();
+                Running { task, premises, handle, reported: Stopwatch::start(), reporting }
             });
-            current.report(&node, object);
+            current.report(object);
             running.insert(object.id, current);
         }
         drop(before);
         // Only running tasks need the timer, which reports their status.
         if running.is_empty() {
-            node.wait_for_cluster(|| is_leader(&node) && !node.cluster.known().foreign.is_empty())
-                .await;
+            node.wait_for_cluster(|| has_unstarted(&node, &BTreeMap::new())).await;
         }
         node.pause(CHECK_INTERVAL).await;
     }
 }
 
-fn is_leader(node: &Node) -> bool {
-    node.cluster.owner(GroupId::META) == Some(node.cluster.me())
+/// Returns true for a source or sink that this node is to run, as far as it knows.
+fn runs_here(node: &Node, object: &ForeignObject) -> bool {
+    object.definition.link().is_some()
+        && !object.is_paused
+        && node.cluster.link_runner(object) == Some(node.cluster.me())
+}
+
+fn has_unstarted(node: &Node, running: &BTreeMap<u64, Running>) -> bool {
+    let known = node.cluster.known();
+    known
+        .foreign
+        .values()
+        .any(|object| !running.contains_key(&object.id) && runs_here(node, object))
 }
 
 impl Premises {
@@ -115,29 +141,41 @@ impl Premises {
             definitions.push(used.definition.clone());
         }
         let served = task.link.locals().filter_map(|name| task.node.streams.get(name));
+        let cluster = &task.node.cluster;
         Premises {
             definitions,
             streams: served.map(|served| served.stream.definition.clone()).collect(),
             has_gates: object.replication_link().is_some()
-                && SCHEMA_SOURCES <= task.node.cluster.known().version,
+                && SCHEMA_SOURCES <= cluster.known().version,
             view: task.node.views.catalog().get(&task.link.local).map(|entry| entry.current.id),
             is_permitted: task.check_privileges().is_ok(),
+            member_since: cluster.known().members.get(&cluster.me()).map(|me| me.changed_at),
+            stand_ins: object.stand_in.count,
         }
     }
 }
 
 impl Running {
-    fn report(&mut self, node: &Node, object: &ForeignObject) {
+    fn report(&mut self, object: &ForeignObject) {
+        self.reporting.try_join_next();
+        if !self.reporting.is_empty() {
+            return;
+        }
         let (status, known) = (self.task.status(), &object.status);
         let state = |it: &Status| (it.is_failing, it.is_following);
         if status != *known
             && (state(&status) != state(known) || REPORT_INTERVAL <= self.reported.elapsed())
         {
             let change = ForeignChange::Report(object.definition.kind(), object.id, status);
-            let (meta, name) = (Arc::clone(&node.meta), object.name.clone());
-            // A report that is lost is made again, since the catalog still differs.
-            tokio::spawn(async move {
-                meta.propose_here(MetaCommand::Foreign(ForeignCommand { name, change })).await
+            let command =
+                MetaCommand::Foreign(ForeignCommand { name: object.name.clone(), change });
+            let task = Arc::clone(&self.task);
+            // A report that is lost, or overwritten by a former runner's last one, is made again,
+            // since the catalog then differs.
+            self.reporting.spawn(async move {
+                if task.check_in_charge().await.is_ok() {
+                    let _ = Box::pin(task.node.meta.change(command)).await;
+                }
             });
             self.reported = Stopwatch::start();
         }

@@ -20,7 +20,7 @@ use alluvium_runtime::error::{AppendError, ChangeError};
 use arrow::error::ArrowError;
 use parking_lot::Mutex;
 
-use super::{is_leader, sink, source};
+use super::{runs_here, sink, source};
 use crate::append::producers::ProducerError;
 use crate::node::Node;
 use crate::tiering::copy_notice;
@@ -160,11 +160,8 @@ impl Task {
     pub(super) async fn check_in_charge(&self) -> Result<()> {
         self.node.meta.catch_up().await?;
         let known = self.node.cluster.known();
-        let is_wanted = known
-            .foreign
-            .get(&self.object.key())
-            .is_some_and(|it| it.id == self.object.id && !it.is_paused);
-        match is_wanted && is_leader(&self.node) {
+        let present = known.foreign.get(&self.object.key());
+        match present.is_some_and(|it| it.id == self.object.id && runs_here(&self.node, it)) {
             true => Ok(()),
             false => Err(TaskError::Other("this node no longer runs it".into())),
         }

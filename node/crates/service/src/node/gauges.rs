@@ -87,10 +87,9 @@ impl Node {
     fn sample_links(&self) {
         let (gauge, known) = (&self.metrics.gauges().link_lag_seconds, self.cluster.known());
         gauge.clear();
-        let runs_them = self.cluster.owner(GroupId::META) == Some(self.cluster.me());
-        for object in
-            known.foreign.values().filter(|it| runs_them && it.definition.link().is_some())
-        {
+        let links = known.foreign.values().filter(|object| object.definition.link().is_some());
+        let me = Some(self.cluster.me());
+        for object in links.filter(|object| self.cluster.link_runner(object) == me) {
             let (kind, name) = (object.definition.kind().name(), object.name.clone());
             let lag = object.status.lag(clock::now()).as_secs().cast_signed();
             gauge.get_or_create(&LinkLabels { kind, name, state: object.state() }).set(lag);

@@ -6,6 +6,7 @@ use alluvium_base::clock;
 use alluvium_connectors::Connectors;
 use alluvium_core::foreign::replication::SourceTable;
 use alluvium_core::foreign::{ForeignCatalog, ForeignKind, ForeignObject};
+use alluvium_core::ids::NodeId;
 use alluvium_core::meta::{ForeignChange, ForeignCommand, MetaCommand};
 use alluvium_core::time::Time;
 use alluvium_query::SqlError;
@@ -21,6 +22,10 @@ use crate::tiering::copy_notice;
 impl ForeignHost for NodeHost {
     fn foreign(&self) -> ForeignCatalog {
         self.cluster.known().foreign.clone()
+    }
+
+    fn link_runner(&self, link: &ForeignObject) -> Option<NodeId> {
+        self.cluster.link_runner(link)
     }
 
     fn connectors(&self) -> Result<Arc<Connectors>, HostError> {

@@ -4,7 +4,7 @@ import { MARK, ask, poll, rows } from "./api.js";
 import { badge, empty, fill, h, refill, section, table } from "./dom.js";
 import { duration } from "./format.js";
 
-const COLUMNS = "name, local, server, remote, state, position, lag_seconds, last_error";
+const COLUMNS = "name, local, server, remote, node, state, position, lag_seconds, last_error";
 const LINKS = `SELECT 'source' AS kind, ${COLUMNS} FROM system.sources
   UNION ALL SELECT 'sink', ${COLUMNS} FROM system.sinks ORDER BY name`;
 
@@ -62,6 +62,7 @@ function listed([kind, title, help, example], links, toggle) {
     { name: "From", class: "mono", cell: from },
     { name: "Into", class: "mono", cell: to },
     { name: "State", cell: (row) => badge(row.state, TONES[row.state]) },
+    { name: "Node", cell: (row) => row.node ? `n${row.node}` : "–" },
     { name: "Position", class: "mono", cell: (row) => row.position || "–" },
     { name: "Lag", number: true, cell: (row) => duration(1000 * row.lag_seconds) },
     { name: "Last error", class: "statement", cell: (row) =>

@@ -45,6 +45,8 @@ async fn export_rows(task: &Task, store: &Store, interval: Duration) -> Result<(
         if written.as_ref() != Some(&as_of)
             && let Some(file) = write(store, rows, u64::MAX).await?
         {
+            // A former runner must not replace the file with older rows.
+            task.check_in_charge().await?;
             file.finish(
                 &store.path(Some(&format!("{}.parquet", task.link.local))),
                 Existing::Replace,

@@ -193,6 +193,8 @@ impl Publisher<'_> {
             }
         }
         for records in records.chunks(IN_FLIGHT_MAX) {
+            // A topic knows no epochs, so a former runner has to stop by itself.
+            self.task.check_in_charge().await?;
             self.writer.write(records).await?;
         }
         Ok(())

@@ -9,11 +9,11 @@ use alluvium_connectors::postgres::Connection;
 use alluvium_connectors::postgres::replication::{LEFTOVER_HARM, SlotState, removal};
 use alluvium_core::foreign::progress::{Overlap, Progress, TableRecord};
 use alluvium_core::foreign::{ForeignObject, Remote};
+use alluvium_core::ids::GroupId;
 use futures::future::join_all;
 
 use super::PostgresSource;
 use super::destination::Destination;
-use crate::connector::is_leader;
 use crate::connector::task::{Result, TaskError};
 use crate::node::Node;
 use crate::tiering::copy_notice;
@@ -122,10 +122,13 @@ pub(super) async fn create(
 
 /// Measures and limits the log that the servers keep, and frees tables that have lost their keys.
 /// It does so also for sources that are paused, failing or in the middle of a large transaction.
+///
+/// The leader of the meta group does this for all sources, because its catalog is the newest.
 pub(in crate::connector) async fn watch(node: Arc<Node>) {
     let sources = || {
         let mut sources = Vec::from_iter(node.cluster.known().foreign.values().cloned());
-        sources.retain(|source| is_leader(&node) && source.replication_link().is_some());
+        let is_leader = node.cluster.owner(GroupId::META) == Some(node.cluster.me());
+        sources.retain(|source| is_leader && source.replication_link().is_some());
         sources
     };
     while node.pause(WATCH_INTERVAL).await {
