@@ -45,3 +45,8 @@ async fn a_fold_gains_a_measure() -> Result<()> {
 async fn windows_whose_events_are_gone_are_history() -> Result<()> {
     run(&["unittest", "retention.test_windows"]).await
 }
+
+#[tokio::test]
+async fn large_rows_with_a_common_prefix_stay_within_the_budget() -> Result<()> {
+    run(&["unittest", "retention.test_large_rows"]).await
+}

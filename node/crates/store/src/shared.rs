@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use alluvium_core::ids::{GroupId, SegmentId};
@@ -57,6 +57,8 @@ pub(crate) struct ViewWrites {
     pub(crate) quarantined: Mutex<BTreeMap<ViewPartitionId, u64>>,
     /// The start time of the last flush, from [`crate::Clock::elapsed`].
     pub(crate) flushed_at_micros: AtomicU64,
+    /// The size of the long keys that were written since the last flush for their sake.
+    pub(crate) long_key_bytes: AtomicUsize,
 }
 
 /// A closure that the manifest thread runs for another thread.

@@ -11,6 +11,7 @@
 //! checkpoints; a value is returned only unchanged and under the key that it was written with.
 
 mod cursor;
+mod long_keys;
 mod rows;
 mod sorted_keys;
 mod transfer;
@@ -25,6 +26,7 @@ use std::time::Duration;
 use alluvium_core::ids::{Offset, ViewId};
 use rocksdb::WriteBatch;
 
+use self::long_keys::long_key_bytes;
 use crate::error::StoreError;
 use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
 use crate::shared::Shared;
@@ -163,6 +165,9 @@ impl ViewStates {
         if let Some(kept) = kept {
             self.shared.views.quarantined.lock().insert(id, kept);
         }
+        let puts = checkpoint.puts.iter().map(|(group, _)| group);
+        let keys = puts.chain(checkpoint.deletes).chain(checkpoint.values);
+        self.flush_long_keys(keys.map(Vec::as_slice).filter_map(long_key_bytes).sum())?;
         self.flush_if_due()
     }
 

@@ -51,6 +51,9 @@ const STATE: &str = "default";
 /// log database: there is less to decompress per read.
 const STATE_BLOCK_BYTES: usize = 8 << 10;
 
+/// One in this many keys of a state index is stored whole.
+const STATE_INDEX_RESTART_INTERVAL: i32 = 16;
+
 /// Fraction of a state memtable used for its Bloom filter, which lets most reads skip the memtable.
 const STATE_MEMTABLE_BLOOM: f64 = 0.05;
 
@@ -545,11 +548,16 @@ fn open_state(
     // lookup would then read it again.
     tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     tables.set_partition_filters(true);
-    tables.set_pin_top_level_index_and_filter(true);
+    // Long keys with a common prefix make an index as large as the data. The top level is therefore
+    // cached like any block, and most of its keys omit what they share with the one before.
+    tables.set_pin_top_level_index_and_filter(false);
+    tables.set_index_block_restart_interval(STATE_INDEX_RESTART_INTERVAL);
     // A checkpoint writes its keys in order, so an insert hint per view partition shortens the skip
-    // list search. The Rust bindings have no setters for these options.
+    // list search. A compaction has the index of a file in memory, so that counts towards the size
+    // of the file. The Rust bindings have no setters for these options.
     let state = Options::default().get_options_from_string(format!(
         "memtable_insert_with_hint_prefix_extractor=fixed:{};\
+         target_file_size_is_upper_bound=true;\
          memtable_op_scan_flush_trigger={SKIPPED_ENTRIES_MAX}",
         keys::VIEW_KEY_BYTES
     ));

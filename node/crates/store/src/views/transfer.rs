@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 
 use rocksdb::WriteBatch;
 
+use super::long_keys::long_key_bytes;
 use super::{GROUP, QUARANTINE, ROW, VALUE, ViewCheckpoint, ViewStates, checked_state, delete_all};
 use crate::error::StoreError;
 use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
@@ -151,6 +152,7 @@ impl ViewImport {
             let expected = self.row_count;
             return Err(self.invalid(format!("row {} comes after {expected}", chunk.preceding)));
         }
+        let long_bytes = chunk.rows.iter().filter_map(|(key, _)| long_key_bytes(key)).sum();
         let mut batch = WriteBatch::default();
         for (key, value) in chunk.rows {
             if key <= self.last_key || self.row.is_some() {
@@ -166,7 +168,8 @@ impl ViewImport {
             self.last_key = key;
             self.row_count += 1;
         }
-        self.states.shared.databases.write_state(batch)
+        self.states.shared.databases.write_state(batch)?;
+        self.states.flush_long_keys(long_bytes)
     }
 
     /// Writes changes that were computed on this node, without their progress row.
