@@ -22,12 +22,12 @@ use arrow::error::ArrowError;
 use super::changes::Changes;
 use super::context::{Context, StepError};
 use super::graph::{Graph, NodeId};
-use super::lifetime::{Lifetime, free};
+use super::lifetime::{Lifetime, free_all};
 use super::outlet::Outlet;
 use super::progress::Progress;
 use super::schedule::{Due, Schedule, SchedulePart};
 use super::state::{Space, Stored, Writes};
-use super::trim::{latest, trim};
+use super::trim::trim_all;
 use super::watermark::Marks;
 
 /// The node under which a sweep is deferred. The first node has no input, so it defers nothing of
@@ -137,28 +137,19 @@ impl<'a> Expiring<'a> {
         for (lifetime, schedule) in self.graph.expiry.lifetimes.iter().zip(&mut self.keys) {
             let open = |part| Space::new(stored, lifetime.node as u16, part);
             let mut spaces = Vec::from_iter(lifetime.parts(self.graph).map(open));
-            let unwritten = Vec::from_iter(lifetime.parts(self.graph).map(open));
-            let entries = schedule.due(horizon, *bytes_left)?;
-            let trimmed = lifetime.trimmed(self.graph).map(|window| (window, latest(&entries)));
-            for (index, due) in entries.into_iter().enumerate() {
-                // A prefix stays in the schedule until its last entry is gone.
-                let mut is_complete = true;
-                match &trimmed {
-                    Some((window, is_latest)) if is_latest[index] => {
-                        is_complete =
-                            trim(window, due.item(), &unwritten, &mut spaces, bytes_left)?;
-                    }
-                    // A later entry of the partition does the work of this one.
-                    Some(_) => {}
-                    None => {
-                        for space in &mut spaces {
-                            is_complete &= free(space, due.item(), bytes_left)?;
-                        }
-                    }
-                }
-                if !is_complete {
-                    break;
-                }
+            // The entries with these prefixes take the other half.
+            let mut entries = schedule.due(horizon, *bytes_left / 2)?;
+            let freed = if let Some(window) = lifetime.trimmed(self.graph) {
+                let unwritten = Vec::from_iter(lifetime.parts(self.graph).map(open));
+                trim_all(window, &entries, &unwritten, &mut spaces, bytes_left)?
+            } else {
+                entries.sort_by(|left, right| left.item().cmp(right.item()));
+                free_all(&entries, &mut spaces, bytes_left)?
+            };
+
+            // A prefix stays in the schedule until its last entry is gone.
+            entries.truncate(freed);
+            for due in entries {
                 *bytes_left = bytes_left.saturating_sub(due.bytes());
                 schedule.remove(due);
             }
@@ -236,12 +227,11 @@ impl<'a> Expiring<'a> {
         let mut swept = horizon;
         let mut has_due = false;
         for (mut schedule, horizon) in schedules {
-            let earliest = schedule.store()?;
+            schedule.store()?;
             if let Some(horizon) = horizon
-                && earliest < Some(horizon)
-                && !schedule.due(horizon, 0)?.is_empty()
+                && let Some(first) = schedule.due(horizon, 0)?.first()
             {
-                swept = swept.min(earliest);
+                swept = swept.min(Some(first.time()));
                 has_due = true;
             }
             context.spend(schedule.finish(writes, &mut progress.usage))?;

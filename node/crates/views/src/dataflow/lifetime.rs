@@ -16,7 +16,7 @@ use super::changes::{Changes, canonical};
 use super::codec::{KeyCodec, SortKey, ascending};
 use super::fingerprint::keys_text;
 use super::graph::{Graph, NodeId, Operator};
-use super::schedule::{Schedule, SchedulePart};
+use super::schedule::{Due, Schedule, SchedulePart};
 use super::state::{ENTRY_OVERHEAD, Space, StorageError};
 use super::step::spaces_of;
 use super::window::Window;
@@ -186,6 +186,38 @@ impl Lifetime {
     }
 }
 
+/// Removes the entries with the prefixes of `due`, which is sorted by those, until `bytes_left` has
+/// run out. Returns the number of leading prefixes that have no entry left.
+pub(super) fn free_all(
+    due: &[Due],
+    spaces: &mut [Space<'_>],
+    bytes_left: &mut usize,
+) -> Result<usize, StorageError> {
+    let Some(last) = due.last() else { return Ok(0) };
+
+    // One cursor for each map serves all prefixes. Opening a scan costs far more than a seek.
+    let mut cursors = Vec::from_iter(spaces.iter().map(|space| space.cursor(last.item())));
+    let mut found = vec![Vec::new(); spaces.len()];
+    let mut freed = 0;
+    for same in due.chunk_by(|left, right| left.item() == right.item()) {
+        let prefix = same[0].item();
+        let mut is_complete = true;
+        for (cursor, entries) in cursors.iter_mut().zip(&mut found) {
+            cursor.scan_from(prefix, prefix, &mut |key, value| {
+                is_complete &= take(key, value, entries, bytes_left);
+                if is_complete { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+        }
+        if !is_complete {
+            break;
+        }
+        freed += same.len();
+    }
+    drop(cursors);
+    spaces.iter_mut().zip(found).for_each(|(space, entries)| remove(space, entries));
+    Ok(freed)
+}
+
 /// Removes the entries with a prefix, and subtracts their memory from `bytes_left`. Returns false
 /// if that has run out before the last.
 pub(super) fn free(
@@ -210,16 +242,28 @@ pub(super) fn free_between(
         if end.is_some_and(|end| end <= key) {
             return ControlFlow::Break(());
         }
-        if *bytes_left == 0 {
-            is_complete = false;
-            return ControlFlow::Break(());
-        }
-        *bytes_left = bytes_left.saturating_sub(ENTRY_OVERHEAD + key.len());
-        entries.push((key.to_vec(), value.len()));
-        ControlFlow::Continue(())
+        is_complete = take(key, value, &mut entries, bytes_left);
+        if is_complete { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
+    remove(space, entries);
+    Ok(is_complete)
+}
+
+/// The keys of entries to remove, each with the length of its value.
+type Taken = Vec<(Vec<u8>, usize)>;
+
+/// Notes an entry for removal. Returns false instead if `bytes_left` has run out.
+fn take(key: &[u8], value: &[u8], entries: &mut Taken, bytes_left: &mut usize) -> bool {
+    if *bytes_left == 0 {
+        return false;
+    }
+    *bytes_left = bytes_left.saturating_sub(ENTRY_OVERHEAD + key.len());
+    entries.push((key.to_vec(), value.len()));
+    true
+}
+
+fn remove(space: &mut Space<'_>, entries: Taken) {
     for (key, value_bytes) in entries {
         space.set(key, Some(value_bytes), None);
     }
-    Ok(is_complete)
 }

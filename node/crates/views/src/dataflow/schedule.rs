@@ -63,11 +63,11 @@ impl<'a> Schedule<'a> {
         self.earliest = self.earliest.min(Some(time));
     }
 
-    /// Adds the weights to the stored counts. Returns a time before which nothing is due.
-    pub fn store(&mut self) -> Result<Option<Time>, StorageError> {
+    /// Adds the weights to the stored counts.
+    pub fn store(&mut self) -> Result<(), StorageError> {
         let added = std::mem::take(&mut self.added).into_iter().filter(|(_, weight)| *weight != 0);
         self.space.add(added.map(|(key, weight)| (key, Copies::of(weight))).collect())?;
-        Ok(self.earliest)
+        Ok(())
     }
 
     /// Returns the first entries before the horizon: about `bytes_max`, and one if there is any.
@@ -76,10 +76,7 @@ impl<'a> Schedule<'a> {
         let end = encode(horizon);
         let mut due = Vec::new();
         let mut bytes = 0;
-        self.space.scan_from(&[], &first, &mut |key, value| {
-            if &end[..] <= key {
-                return ControlFlow::Break(());
-            }
+        self.space.scan_between(&first, &end, &mut |key, value| {
             let entry = Due { key: key.to_vec(), count: Copies::decode(value).count };
             bytes += entry.bytes();
             due.push(entry);
@@ -99,6 +96,11 @@ impl<'a> Schedule<'a> {
 }
 
 impl Due {
+    pub fn time(&self) -> Time {
+        let bytes = self.key.first_chunk().expect("a key begins with its time");
+        Time(i64::from_be_bytes(*bytes) ^ i64::MIN)
+    }
+
     pub fn item(&self) -> &[u8] {
         &self.key[TIME_BYTES..]
     }

@@ -236,6 +236,25 @@ impl<'a> Space<'a> {
         )
     }
 
+    /// Visits the entries in `[first, end)`. The store passes no tombstone beyond `end`.
+    pub fn scan_between(
+        &self,
+        first: &[u8],
+        end: &[u8],
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        if end <= first {
+            return Ok(());
+        }
+        let stored_end = [&self.prefix[..], end].concat();
+        self.merge(
+            &mut |start, _, visit| self.stored.scan(start, Some(&stored_end), visit),
+            &[],
+            first,
+            &mut |key, value| if key < end { visit(key, value) } else { ControlFlow::Break(()) },
+        )
+    }
+
     /// Visits the stored entries with `prefix` whose keys sort before `end`, from the last to the
     /// first. It does not see pending writes, so the space must have none.
     pub fn scan_back(

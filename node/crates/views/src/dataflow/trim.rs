@@ -30,8 +30,26 @@ use super::window::{Functions, Window};
 /// The length of an encoded time: a byte that says it is not null, and the microseconds.
 const TIME_BYTES: usize = 9;
 
+/// Trims the partitions of some entries, which are in the order of time, until `bytes_left` has run
+/// out. Returns the number of leading entries that are finished.
+pub(super) fn trim_all(
+    window: &Window,
+    due: &[Due],
+    unwritten: &[Space<'_>],
+    spaces: &mut [Space<'_>],
+    bytes_left: &mut usize,
+) -> Result<usize, StorageError> {
+    // The last entry of a partition does the work of the earlier ones.
+    for (index, is_latest) in latest(due).into_iter().enumerate() {
+        if is_latest && !trim(window, due[index].item(), unwritten, spaces, bytes_left)? {
+            return Ok(index);
+        }
+    }
+    Ok(due.len())
+}
+
 /// Returns for each entry whether it is the last of its partition.
-pub(super) fn latest(due: &[Due]) -> Vec<bool> {
+fn latest(due: &[Due]) -> Vec<bool> {
     let mut seen = HashSet::new();
     let mut latest = Vec::from_iter(due.iter().rev().map(|due| seen.insert(split(due.item()).0)));
     latest.reverse();
@@ -40,7 +58,7 @@ pub(super) fn latest(due: &[Due]) -> Vec<bool> {
 
 /// Removes what no change after the time of `item` reads from its partition. `unwritten` has the
 /// same maps as `spaces`, without the writes of this step. See [`free_between`] for the rest.
-pub(super) fn trim(
+fn trim(
     window: &Window,
     item: &[u8],
     unwritten: &[Space<'_>],
