@@ -16,6 +16,8 @@ pub enum StateBound {
     /// Likewise for the keys of an `ASOF JOIN`. Those name things that have versions, as the keys
     /// of a table do, so there is no warning.
     AsOfKeys,
+    /// The horizon frees the rows of an `ASOF JOIN` that looks ahead, once they have a match.
+    NextMatch,
     /// Rows are dropped after the view's `retention`.
     Retention,
     /// Nothing does, but a horizon would.
@@ -35,6 +37,9 @@ impl StateBound {
             StateBound::Horizon => "the watermark bounds its state",
             StateBound::Keys => "each key keeps only the rows that a later event can need",
             StateBound::AsOfKeys => "the watermark and the keys of the ASOF join bound its state",
+            StateBound::NextMatch => {
+                "the watermark bounds its state, but a left row stays until it has a match"
+            }
             StateBound::Retention => "the view's retention bounds its state",
             StateBound::NeedsHorizon => "nothing bounds its state, but final_after would",
             StateBound::Nothing => "nothing bounds its state",

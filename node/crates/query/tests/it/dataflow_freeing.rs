@@ -32,6 +32,27 @@ const AS_OF: [Shape; 4] = [
     ),
 ];
 
+/// The window keeps a row of each key, and the join the left rows after the last right one.
+const AS_OF_AHEAD: [Shape; 3] = [
+    Shape::new(
+        "SELECT x.id, y.id AS other FROM $a x ASOF JOIN $b y MATCH_CONDITION (x.at <= y.at) \
+         ON x.k = y.k",
+        4 + 24,
+    ),
+    // The right input changes after its rows are freed.
+    Shape::new(
+        "SELECT x.id, y.id AS other FROM $a x ASOF JOIN $b y \
+         MATCH_CONDITION (x.at + INTERVAL '2 seconds' < y.at)",
+        1 + 18,
+    ),
+    // The left input has retractions, and the greater lag.
+    Shape::new(
+        "SELECT w, n, y.id FROM (SELECT tumble(at, INTERVAL '4 seconds') AS w, count(*) AS n \
+         FROM $a x GROUP BY 1) z ASOF JOIN $b y MATCH_CONDITION (w <= y.at)",
+        1 + 3,
+    ),
+];
+
 /// Deduplications whose rows become final.
 const FIRST: [Shape; 7] = [
     Shape::new(
@@ -150,6 +171,11 @@ async fn an_as_of_join_keeps_the_last_version_of_each_key() {
 }
 
 #[tokio::test]
+async fn an_as_of_join_that_looks_ahead_keeps_the_rows_without_a_match() {
+    check_all(&AS_OF_AHEAD, 2).await;
+}
+
+#[tokio::test]
 async fn a_mutant_of_the_as_of_join_is_caught() {
     assert_caught(AS_OF[0], |it, output| never_retract(matches!(it, Operator::Join(_)), output))
         .await;
@@ -182,7 +208,7 @@ async fn totals_by_the_keys_of_an_as_of_join_get_no_warning() {
     assert_eq!(notices, "");
     assert_eq!(plan.matches("the keys of the ASOF join bound its state").count(), 3, "{plan}");
 
-    // Other groups stay, and so does a left row that waits for the next right one.
+    // Other groups stay, and so do those after a join that looks ahead.
     for query in [totals("a.id", ">="), totals("a.k", "<=")] {
         assert!(explained(&query).await.0.contains("nothing bounds"), "{query}");
     }

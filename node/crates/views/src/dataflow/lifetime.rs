@@ -26,7 +26,8 @@ use super::window::Window;
 pub struct Lifetime {
     /// The operator.
     pub node: NodeId,
-    /// The node whose changes have the keys. That is an input, or for sessions the operator.
+    /// The node whose changes have the keys. That is an input, or the operator itself for sessions
+    /// and for [`End::Match`].
     pub(super) rows_of: NodeId,
     keys: KeyCodec,
     end: End,
@@ -54,6 +55,8 @@ pub enum End {
         /// 0 for the left input, and 1 for the right one.
         side: usize,
     },
+    /// A column of the pairs of a band join, for the left rows with the key and span of a pair.
+    Match(usize),
 }
 
 impl Lifetime {
@@ -115,6 +118,7 @@ impl Lifetime {
             End::Order(column) => format!("order {column}"),
             End::JoinKey { side, column } => format!("key {column} of side {side}"),
             End::Span { side } => format!("span of side {side}"),
+            End::Match(column) => format!("match {column}"),
         };
         let keys = keys_text(&self.keys.keys);
         format!("|free {} by {keys} of {} at {end} {}", self.node, self.rows_of, self.lag)
@@ -124,6 +128,7 @@ impl Lifetime {
         match self.end {
             End::Column(_) | End::Order(_) => None,
             End::JoinKey { side, .. } | End::Span { side } => Some(side),
+            End::Match(_) => Some(0),
         }
     }
 
@@ -157,7 +162,8 @@ impl Lifetime {
             // One side of a join can change after its entries were freed, because the other side
             // decides that. It then stores a retraction as a negative count, which nothing matches.
             // Such a change must be freed too, so it must not cancel another with its prefix.
-            let is_over = self.side().is_some() && Some(time) < horizon;
+            let is_of_input = matches!(self.end, End::JoinKey { .. } | End::Span { .. });
+            let is_over = is_of_input && Some(time) < horizon;
             let weight = if is_over { 1 } else { changes.weights[row] };
             match span {
                 Some(span) => schedule.add(time, &[keys.get(row), &span.encode()].concat(), weight),
@@ -169,20 +175,30 @@ impl Lifetime {
 
     /// Returns the end of each row, and the span that follows its key in a band join.
     fn ends(&self, graph: &Graph, rows: &RecordBatch) -> Vec<Option<(i64, Option<Span>)>> {
+        let times = |column: usize| rows.column(column).as_primitive::<TimestampMicrosecondType>();
         match self.end {
             End::Column(column) | End::Order(column) | End::JoinKey { column, .. } => {
-                let times = rows.column(column).as_primitive::<TimestampMicrosecondType>();
-                times.iter().map(|time| Some((time?, None))).collect()
+                times(column).iter().map(|time| Some((time?, None))).collect()
             }
             End::Span { side } => {
-                let Operator::Join(join) = &graph.nodes[self.node].operator else {
-                    unreachable!("only a join has spans")
-                };
-                let bands = join.bands.as_ref().expect("the planner has found the bands");
                 let end = |span: Span| (span.high.cast_signed() ^ i64::MIN, Some(span));
-                bands[side].spans(rows).of_rows.into_iter().map(|span| span.map(end)).collect()
+                self.spans(graph, side, rows).into_iter().map(|span| span.map(end)).collect()
+            }
+            End::Match(column) => {
+                // A pair begins with the columns of its left row.
+                let pairs = times(column).iter().zip(self.spans(graph, 0, rows));
+                pairs.map(|(time, span)| Some((time?, Some(span?)))).collect()
             }
         }
+    }
+
+    /// Returns the span that each row has on one side of the join.
+    fn spans(&self, graph: &Graph, side: usize, rows: &RecordBatch) -> Vec<Option<Span>> {
+        let Operator::Join(join) = &graph.nodes[self.node].operator else {
+            unreachable!("only a join has spans")
+        };
+        let bands = join.bands.as_ref().expect("the planner has found the bands");
+        bands[side].spans(rows).of_rows
     }
 }
 

@@ -7,8 +7,8 @@
 //! | sessions | a time within the gap of its session | the session's last time |
 //! | join | its key or an overlapping span, in the other input | those of the key or span |
 //!
-//! [`super::lags`] defines the lag of a column. [`super::sorted_windows`] and [`super::as_of`] have
-//! the operators that keep a few rows of each key.
+//! [`super::lags`] defines the lag of a column. [`super::sorted_windows`], [`super::as_of`] and
+//! [`super::as_of_ahead`] have the operators that keep a few rows of each key.
 
 use alluvium_dataflow::bound::StateBound;
 use alluvium_sql::error::SqlError;
@@ -341,7 +341,7 @@ impl Bounds {
     }
 
     /// Adds a lifetime, if the view has a horizon.
-    fn free(
+    pub fn free(
         &mut self,
         node: NodeId,
         rows: &Edge,

@@ -69,6 +69,9 @@ impl Builder<'_> {
         let edge = self.add(Operator::Join(Box::new(operator)), &[&left, &right], schema, note)?;
         let as_of = self.as_of(join, &right).filter(|_| has_bands);
         self.bounds.join(&edge, join, &sides, shows_pairs, has_bands, as_of.as_ref())?;
+        if has_bands {
+            self.bound_as_of_ahead(&edge, join, &sides)?;
+        }
         match as_of {
             Some(as_of) => self.finish_as_of(edge, join, &sides, &as_of),
             None => Ok(edge),

@@ -2,14 +2,15 @@
 //!
 //! `prepare` reduces the query to an optimized plan over streams, and `lower` translates each of
 //! its nodes, with the help of `tables`, `joins` (with `bands`), `aggregates`, `windows` and
-//! `timers` (with `clock`). `bounds` (with `lags`, `row_times`, `sorted_windows` and `as_of`)
-//! derives what the horizon frees, and `horizon`, `sessions` and `repeats` plan what only a view
-//! with one has. `temporal` has the joins with `FOR SYSTEM_TIME AS OF`. `stored` keeps the optimized
-//! plan for the catalog, and is the entry.
+//! `timers` (with `clock`). `bounds` (with `lags`, `row_times`, `sorted_windows`, `as_of` and
+//! `as_of_ahead`) derives what the horizon frees, and `horizon`, `sessions` and `repeats` plan what
+//! only a view with one has. `temporal` has the joins with `FOR SYSTEM_TIME AS OF`. `stored` keeps
+//! the optimized plan for the catalog, and is the entry.
 
 mod added_columns;
 mod aggregates;
 mod as_of;
+mod as_of_ahead;
 mod bands;
 mod bounds;
 mod builder;
@@ -119,7 +120,7 @@ fn optimize(
 ) -> Result<LogicalPlan, SqlError> {
     let mut query = clock::bind(query, &SharedTime::default())?;
     if options.horizon_delay().is_some() {
-        query = sessions::rewrite(query)?;
+        query = as_of_ahead::rewrite(sessions::rewrite(query)?)?;
     }
     Ok(timers::separate(prepare::prepare(state, query)?)?)
 }
