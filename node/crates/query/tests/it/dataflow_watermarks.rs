@@ -335,6 +335,27 @@ async fn a_window_is_sent_once_and_dropped_in_silence() {
 }
 
 #[tokio::test]
+async fn a_reader_keeps_the_rows_that_the_retention_of_a_view_drops() {
+    let world = streams(1).await;
+    let windows = "CREATE MATERIALIZED VIEW windows WITH (dataflow = true, retention = '5 seconds')
+        AS SELECT tumble(at, INTERVAL '10 seconds') AS w, count(*) AS n FROM a GROUP BY 1";
+    world.csv(windows).await;
+    let total = "CREATE MATERIALIZED VIEW v WITH (dataflow = true)
+        AS SELECT sum(n)::bigint AS total FROM windows";
+    world.csv(total).await;
+    pass(&world, 30).await;
+
+    // The event at 21 drops the first window, and that at 4 then expires.
+    for (at, total) in [(3, "1"), (5, "2"), (21, "3"), (4, "3")] {
+        world.csv(&format!("INSERT INTO a VALUES (0, 0, to_timestamp({at}))")).await;
+        assert_eq!(maintained(&world).await, [total], "{at}");
+    }
+    assert_eq!(sorted(&world, "SELECT n FROM windows").await, ["1"]);
+    let audit = world.rows("AUDIT VIEW v").await;
+    assert_eq!(audit.split(',').nth(5), Some("equal"), "{audit}");
+}
+
+#[tokio::test]
 async fn explain_and_create_say_what_bounds_the_state() {
     let world = streams(1).await;
     let windows = "SELECT count(*) AS n FROM a GROUP BY tumble(at, INTERVAL '1 minute')";
@@ -358,7 +379,9 @@ async fn explain_and_create_say_what_bounds_the_state() {
 #[tokio::test]
 async fn options_that_cannot_work_are_refused() {
     let world = streams(1).await;
-    world.csv("CREATE MATERIALIZED VIEW late WITH (retention = '1 hour') AS TABLE a").await;
+    let fold = "CREATE MATERIALIZED VIEW late WITH (retention = '1 hour')
+        AS SELECT tumble(at, INTERVAL '1 minute') AS w, count(*) AS n FROM a GROUP BY 1";
+    world.csv(fold).await;
     let join = "SELECT a.id FROM a JOIN b USING (k)";
     for (options, query, kind, reason) in [
         ("final_after = '1 hour'", "TABLE ticks", InvalidArgument, "event_time = 'column'"),

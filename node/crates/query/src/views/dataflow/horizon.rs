@@ -103,7 +103,9 @@ impl Builder<'_> {
         let lowered = std::mem::take(&mut self.lowered);
         let first = self.nodes.len();
         let rows = self.lower(&query)?;
-        self.add_outlets(first, &rows, options)?;
+
+        // The reader keeps the effect of rows that retention drops, as it does that of events.
+        self.add_outlets(first, &rows, &ViewOptions { retention: None, ..options.clone() })?;
         self.bounds.delays = delays;
         self.horizons.view_created_at = created_at;
         self.lowered = lowered;

@@ -67,10 +67,19 @@ fn inline_into(
             return Ok(Transformed::no(node));
         };
         let Inlined { view, query, is_outdated } = find(&name)?;
-        if view.definition.options.retention.is_some() || is_outdated {
-            let why = if is_outdated { "keeps its old meaning" } else { "has a retention" };
+        if is_outdated {
             return Err(SqlError::unsupported(format!(
-                "view \"{name}\" {why}, so a dataflow cannot compute it again: read its stream"
+                "view \"{name}\" keeps its old meaning, so a dataflow cannot compute it again: \
+                 read its stream"
+            ))
+            .into());
+        }
+        // The retention of a fold lets other events expire than a gate would.
+        let options = &view.definition.options;
+        if options.retention.is_some() && !options.dataflow {
+            return Err(SqlError::unsupported(format!(
+                "view \"{name}\" has a retention and is no dataflow, so a dataflow cannot compute \
+                 it again: create it WITH (dataflow = true), or read its stream"
             ))
             .into());
         }
@@ -79,7 +88,6 @@ fn inline_into(
             let reason = format!("the query reads views more than {INLINED_MAX} times");
             return Err(SqlError::unsupported(reason).into());
         }
-        let options = &view.definition.options;
         if options.dataflow && options.horizon_delay().is_some() {
             let query = inline_into(&query, find, read)?;
             read.with_horizon.insert(name, HorizonView { view, query });
