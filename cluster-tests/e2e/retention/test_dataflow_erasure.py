@@ -68,9 +68,16 @@ class DataflowErasure(unittest.TestCase):
         self.order(node, "bob", 1, 300)
         self.order(node, "cy", 2, 200)
         for each in nodes:
-            until(partial(self.assert_rows, each, "SELECT count(*) FROM orders", (0,)))
+            until(partial(self.has_expired, each, has_fold="counts" in others))
         node.sql("ALTER STREAM orders SET (retention = '30 days')")
         return nodes
+
+    def has_expired(self, node: Node, *, has_fold: bool) -> None:
+        if has_fold:
+            # Retention waits for the state of folds to be flushed, which the drop of a view does.
+            node.sql("CREATE MATERIALIZED VIEW IF NOT EXISTS passing AS SELECT count(*) FROM kept")
+            node.sql("DROP MATERIALIZED VIEW passing")
+        self.assert_rows(node, "SELECT count(*) FROM orders", (0,))
 
     def order(
         self, node: Node, customer: str, item: int | None, cents: int, *, is_kept: bool = True
@@ -141,6 +148,23 @@ class DataflowErasure(unittest.TestCase):
         node.sql(ERASE)
         self.assert_views(node)
         self.assert_rows(node, "TABLE best")
+
+    def test_a_transaction_does_not_pretend_to_erase_expired_events(self) -> None:
+        [node] = self.start(1)
+        self.assertIn("outside a transaction", node.error(f"BEGIN; {ERASE}; COMMIT"))
+        node.sql("DELETE FROM orders WHERE id = 1 AND customer IN ('nobody', 'bob')")
+        self.assert_rows(node, f"SELECT id FROM large WHERE customer = '{ANN}'", (1,), (2,))
+
+        # An integer is compared with a wider constant, and still names a key.
+        node.sql("DELETE FROM orders WHERE id = 1")
+        self.assert_rows(node, f"SELECT id FROM large WHERE customer = '{ANN}'", (2,))
+
+    def test_a_fold_that_stays_is_not_in_the_way(self) -> None:
+        counts = "AS SELECT count(*) AS n FROM orders"
+        above = "AS SELECT customer, n FROM orders CROSS JOIN counts"
+        [node] = self.start(1, counts=counts, above=above)
+        node.sql(ERASE)
+        self.assert_rows(node, "TABLE above", ("bob", 4), ("cy", 4))
 
     def test_orders_that_arrive_meanwhile_count(self) -> None:
         [node] = self.start(1)

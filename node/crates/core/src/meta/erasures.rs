@@ -40,8 +40,8 @@ pub struct Erasure {
     pub stream: StreamId,
     /// Events from here on count even if they have an erased key, unless they are deleted.
     pub cut: Frontier,
-    /// The end of the deleted events, if they leave a trace in the state: they go on counting, or
-    /// have displaced other rows.
+    /// The end of the deleted events, if they leave a trace in the state: they go on counting,
+    /// have displaced other rows, or have moved a watermark.
     pub counted: Frontier,
     /// The sources whose rows go if they have an erased key.
     pub sources: KeyColumns,

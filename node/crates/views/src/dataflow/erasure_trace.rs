@@ -132,7 +132,7 @@ impl Graph {
     pub fn check_counting(&self, source: usize, condition: &[usize]) -> Result<(), Obstacle> {
         // A node has taints for as long as its rows stand for single events of the source.
         let mut taints: Vec<Option<Vec<Taint>>> = Vec::with_capacity(self.nodes.len());
-        for node in &self.nodes {
+        for (id, node) in self.nodes.iter().enumerate() {
             let inputs = node.inputs.iter().filter_map(|input| taints[*input].as_deref());
             let inputs = Vec::from_iter(inputs);
             let own = match &node.operator {
@@ -142,6 +142,10 @@ impl Graph {
                 _ if inputs.is_empty() => None,
                 _ => taints_through(node, &inputs)?,
             };
+            let has_outlet = self.expiry.outlets.iter().any(|outlet| outlet.node == id);
+            if has_outlet && own.as_ref().is_some_and(|it| it.contains(&Taint::Condition)) {
+                return Err(KEEPS_VALUES);
+            }
             taints.push(own);
         }
         match taints.pop().flatten() {

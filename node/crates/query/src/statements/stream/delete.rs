@@ -95,7 +95,7 @@ pub(crate) async fn delete_events(
     if in_transaction {
         if let Some(positions) = positions {
             if committed.is_empty() {
-                notices = Box::pin(check_no_heirs(context, &stream, &erasure)).await?;
+                notices = Box::pin(check_histories_stay(context, &stream, &erasure)).await?;
             } else {
                 check_views_can_start_over(context, &stream).await?;
             }
@@ -262,15 +262,21 @@ async fn check_views_can_start_over(context: &Context, stream: &Stream) -> Resul
 
 /// Checks that a `DELETE` in a transaction, which has found no committed event, has nothing to
 /// erase from the history of a view either. Returns its notices.
-async fn check_no_heirs(
+async fn check_histories_stay(
     context: &Context,
     stream: &Stream,
     erasure: &Erasure,
 ) -> Result<Vec<String>, SqlError> {
-    let Plan { heirs, notices } = erasure.plan(context, stream, false).await?;
-    let Some(heir) = heirs.first() else { return Ok(notices) };
+    let Plan { heirs, mut notices } = erasure.plan(context, stream, false).await?;
+    let found = DeletedEvents::default();
+    let dataflows = dataflow_erasure::plan(context, stream, erasure, &found, false).await?;
+    notices.extend(dataflows.notices);
+
+    let fold = heirs.first().map(|heir| heir.predecessor);
+    let dataflow = dataflows.erasures.keys().next().copied();
+    let Some(changed) = fold.or(dataflow) else { return Ok(notices) };
     let views = context.host.views();
-    let view = views.iter().find(|(_, entry)| entry.current.id == heir.predecessor);
+    let view = views.iter().find(|(_, entry)| entry.current.id == changed);
     let Some((name, _)) = view else {
         return Err(SqlError::unavailable("a view of the stream has just changed; try again"));
     };

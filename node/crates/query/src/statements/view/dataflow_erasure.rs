@@ -72,9 +72,10 @@ pub(crate) async fn plan(
         // Find out what the view can do.
         let name = &view.definition.name;
         let dataflow = context.dataflow_of(view)?;
+        let renewed = holds.renewed_below(view, stream.id, &streams, &views);
         let effect = if !statement.has_condition() {
             Err("includes events that retention has deleted".to_owned())
-        } else if let Some(below) = holds.renewed_below(view, stream.id, &streams, &views) {
+        } else if let Some(below) = renewed.filter(|_| must_follow) {
             Err(format!("contains view \"{}\", which DELETE replaces", below.definition.name))
         } else {
             effect_on(&dataflow, stream.id, condition.as_ref(), keys.is_some())
@@ -95,7 +96,8 @@ pub(crate) async fn plan(
 
         // Some copy must have read the events that leave a trace, before they are hidden.
         let mut counted = Frontier::default();
-        if (effect.counted.is_some() || effect.rereads) && !found.is_empty() {
+        let moves_watermarks = dataflow.graph.has_horizon();
+        if (effect.counted.is_some() || effect.rereads || moves_watermarks) && !found.is_empty() {
             Box::pin(catch_up(context, view, &dataflow)).await?;
             counted.0.extend(stream.partitions().map(|(it, _)| (it, found.of(it).end())));
         }
