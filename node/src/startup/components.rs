@@ -384,7 +384,6 @@ impl Starting<'_> {
         let engine = Engine::with_compiler(host, compiler.clone(), engine_options(config))?;
         let view_reader =
             NodeViewReader::new(streams.clone(), views.clone(), compiler, engine.clone(), reads);
-        let view_reader = Arc::new(view_reader);
         let runtime = self.query.handle().clone();
         let throttle = start_worker(self.state, &engine, &runtime, &metrics);
         let statements = Arc::new(StatementService::new(

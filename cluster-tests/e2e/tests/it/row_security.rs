@@ -55,6 +55,11 @@ async fn no_subscriber_keeps_rows_that_a_policy_no_longer_allows() -> Result<()>
 }
 
 #[tokio::test]
+async fn a_subscriber_gets_exactly_the_rows_of_its_condition() -> Result<()> {
+    run("test_conditions").await
+}
+
+#[tokio::test]
 async fn one_policy_serves_ten_thousand_tenants() -> Result<()> {
     run("test_tenants").await
 }

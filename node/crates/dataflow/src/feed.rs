@@ -2,23 +2,39 @@
 //!
 //! A step never waits for a subscriber. Subscribers share the changes, which count against one
 //! budget for the node. When that is used up, the subscribers that are behind are cut off.
+//!
+//! A subscriber with a [`Key`] is woken only by a step that has rows with that key. It gets those
+//! rows and the frontiers that follow them, and other frontiers at an interval.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::Frontier;
 use alluvium_formats::rows::own_bytes;
 use alluvium_views::dataflow::Changes;
+use arrow::array::UInt32Array;
+use arrow::compute::take_record_batch;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::{Interval, MissedTickBehavior};
+
+use crate::routing::{Key, KeyIndex};
 
 /// The size of the changes that may wait for one subscriber.
 pub const BACKLOG_BYTES_MAX: usize = 64 << 20;
 
 /// The size that is assumed for a message besides its rows.
 const MESSAGE_BYTES: usize = 1_024;
+
+/// The interval at which a subscriber with a key learns the frontiers that other rows have led to.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The last frontiers of a feed.
+type Latest = Option<Arc<BTreeMap<StreamId, Frontier>>>;
 
 /// A message to a subscriber.
 #[derive(Clone, Debug)]
@@ -37,6 +53,7 @@ pub enum Update {
 #[derive(Debug)]
 pub(crate) struct Joining {
     pub(crate) frontiers: BTreeMap<StreamId, Frontier>,
+    pub(crate) key: Option<Key>,
     pub(crate) reply: oneshot::Sender<Updates>,
 }
 
@@ -64,19 +81,44 @@ struct Queue {
 
 #[derive(Debug, Default)]
 struct Queued {
-    updates: VecDeque<Arc<Waiting>>,
+    /// Each update with the numbers of the subscriber's rows, unless it gets all.
+    updates: VecDeque<(Arc<Waiting>, Option<Vec<u32>>)>,
     bytes: usize,
+    /// True if rows have been queued, and the frontiers after them not yet.
+    awaits_frontiers: bool,
     has_overflowed: bool,
     is_closed: bool,
 }
 
-/// The subscribers of one copy.
+/// The subscribers of one source of changes.
 #[derive(Debug, Default)]
-pub struct Feed(Vec<(Weak<Queue>, Arc<Backlog>)>);
+pub struct Feed {
+    /// The subscribers that get all rows.
+    unkeyed: Vec<Weak<Queue>>,
+    keyed: KeyIndex<Weak<Queue>>,
+    /// The subscribers with a key that have got rows since the last frontiers.
+    woken: Vec<Weak<Queue>>,
+    /// Shared with each subscriber that has a key, so its references count them.
+    latest: Arc<Mutex<Latest>>,
+    backlog: Option<Arc<Backlog>>,
+}
 
 /// The receiving end of one subscriber.
 #[derive(Debug)]
-pub struct Updates(Arc<Queue>);
+pub struct Updates {
+    queue: Arc<Queue>,
+    /// `None` for a subscriber without a key, which is sent all frontiers.
+    progress: Option<Progress>,
+}
+
+/// Tells a subscriber with a key how far its feed has come.
+#[derive(Debug)]
+struct Progress {
+    latest: Arc<Mutex<Latest>>,
+    /// The value of `latest` at the previous report, or when the subscriber joined.
+    reported: Latest,
+    interval: Interval,
+}
 
 impl Backlog {
     /// Creates an empty backlog with a budget of `bytes_max`.
@@ -91,11 +133,18 @@ impl Backlog {
 
     /// Cuts off the subscribers with the longest queues until the rest is within the budget.
     fn shed(&self) {
-        while self.bytes_max < self.bytes.load(Ordering::Relaxed) {
-            let queues: Vec<_> = self.queues.lock().iter().filter_map(Weak::upgrade).collect();
-            let sized = queues.iter().map(|queue| (queue.state.lock().bytes, queue));
-            let Some((1.., longest)) = sized.max_by_key(|(bytes, _)| *bytes) else { return };
-            longest.cut_off();
+        if self.bytes() <= self.bytes_max {
+            return;
+        }
+        let queues: Vec<_> = self.queues.lock().iter().filter_map(Weak::upgrade).collect();
+        let mut sized: Vec<_> =
+            queues.iter().map(|queue| (queue.state.lock().bytes, queue)).collect();
+        sized.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
+        for (bytes, queue) in sized {
+            if bytes == 0 || self.bytes() <= self.bytes_max {
+                return;
+            }
+            queue.cut_off();
         }
     }
 }
@@ -112,37 +161,64 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    fn push(&self, waiting: &Arc<Waiting>) {
+    /// Queues an update. Returns true if it has the first rows since the last frontiers.
+    fn push(&self, waiting: &Arc<Waiting>, numbers: Option<Vec<u32>>) -> bool {
         let mut state = self.state.lock();
         if state.has_overflowed || BACKLOG_BYTES_MAX < state.bytes {
             drop(state);
-            return self.cut_off();
+            self.cut_off();
+            return false;
         }
+        let has_rows = matches!(waiting.update, Update::Rows(_));
+        let is_first = has_rows && !state.awaits_frontiers;
+        state.awaits_frontiers = has_rows;
         state.bytes += waiting.bytes;
-        state.updates.push_back(Arc::clone(waiting));
+        state.updates.push_back((Arc::clone(waiting), numbers));
         self.changed.notify_one();
+        is_first
     }
 }
 
 impl Feed {
-    /// Adds a subscriber, whose queue counts against `backlog`.
+    /// Adds a subscriber to all rows, whose queue counts against `backlog`.
     pub fn subscribe(&mut self, backlog: &Arc<Backlog>) -> Updates {
+        self.subscribe_to(None, backlog)
+    }
+
+    /// Like [`Feed::subscribe`], for the rows with a key if there is one.
+    pub fn subscribe_to(&mut self, key: Option<&Key>, backlog: &Arc<Backlog>) -> Updates {
         let queue = Arc::new(Queue::default());
         let mut all = backlog.queues.lock();
         all.retain(|queue| queue.strong_count() != 0);
         all.push(Arc::downgrade(&queue));
-        self.0.push((Arc::downgrade(&queue), Arc::clone(backlog)));
-        Updates(queue)
+        drop(all);
+        self.backlog = Some(Arc::clone(backlog));
+        self.forget_departed();
+
+        let Some(key) = key else {
+            self.unkeyed.push(Arc::downgrade(&queue));
+            return Updates { queue, progress: None };
+        };
+        self.keyed.insert(key, Arc::downgrade(&queue));
+        let mut interval = tokio::time::interval(PROGRESS_INTERVAL);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let reported = self.latest.lock().clone();
+        let progress = Progress { latest: Arc::clone(&self.latest), reported, interval };
+        Updates { queue, progress: Some(progress) }
     }
 
-    pub(crate) fn has_subscribers(&self) -> bool {
-        self.0.iter().any(|(queue, _)| queue.strong_count() != 0)
+    /// Returns true if an update would have a receiver.
+    #[must_use]
+    pub fn has_subscribers(&self) -> bool {
+        self.keyed_count() != 0 || self.unkeyed.iter().any(|queue| queue.strong_count() != 0)
     }
 
     /// Sends an update. `update` is not called if there is no subscriber.
     pub fn send(&mut self, update: impl FnOnce() -> Update) {
-        self.0.retain(|(queue, _)| queue.strong_count() != 0);
-        let Some((_, backlog)) = self.0.first() else { return };
+        self.forget_departed();
+        let Some(backlog) = self.backlog.as_ref().filter(|_| self.has_subscribers()) else {
+            return;
+        };
         let update = update();
         let mut bytes = MESSAGE_BYTES;
         if let Update::Rows(changes) = &update {
@@ -152,13 +228,62 @@ impl Feed {
         }
         backlog.bytes.fetch_add(bytes, Ordering::Relaxed);
         let waiting = Arc::new(Waiting { update, bytes, backlog: Arc::clone(backlog) });
-        self.0.iter().filter_map(|(queue, _)| queue.upgrade()).for_each(|it| it.push(&waiting));
+        push_to(self.unkeyed.iter(), &waiting);
+        match &waiting.update {
+            Update::Rows(changes) => self.route(changes, &waiting),
+            Update::Reached(frontiers) => {
+                // This comes first, so that a report is never older than frontiers from the queue.
+                *self.latest.lock() = Some(Arc::clone(frontiers));
+                push_to(self.woken.iter(), &waiting);
+                self.woken.clear();
+            }
+            Update::Overflow | Update::Interrupted(_) => {
+                push_to(self.keyed.subscribers(), &waiting)
+            }
+        }
+    }
+
+    /// Queues changes for the subscribers whose keys they have.
+    fn route(&mut self, changes: &Changes, waiting: &Arc<Waiting>) {
+        let Ok(routed) = self.keyed.route(&changes.rows) else {
+            // Any of the subscribers may have lost a row.
+            for queue in self.keyed.subscribers().filter_map(Weak::upgrade) {
+                queue.cut_off();
+            }
+            return;
+        };
+        for (subscriber, numbers) in routed {
+            let Some(queue) = subscriber.upgrade() else { continue };
+            if queue.push(waiting, Some(numbers)) {
+                self.woken.push(Weak::clone(subscriber));
+            }
+        }
+    }
+
+    /// Removes the subscribers that have gone. Those with a key wait until they are the majority,
+    /// so that a step does not visit them all.
+    fn forget_departed(&mut self) {
+        self.unkeyed.retain(|queue| queue.strong_count() != 0);
+        if 2 * self.keyed_count() < self.keyed.subscribers().len() {
+            self.keyed.retain(|queue| queue.strong_count() != 0);
+        }
+    }
+
+    fn keyed_count(&self) -> usize {
+        Arc::strong_count(&self.latest) - 1
+    }
+}
+
+fn push_to<'a>(queues: impl Iterator<Item = &'a Weak<Queue>>, waiting: &Arc<Waiting>) {
+    for queue in queues.filter_map(Weak::upgrade) {
+        queue.push(waiting, None);
     }
 }
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        for queue in self.0.iter().filter_map(|(queue, _)| queue.upgrade()) {
+        let all = self.unkeyed.iter().chain(self.keyed.subscribers());
+        for queue in all.filter_map(Weak::upgrade) {
             queue.state.lock().is_closed = true;
             queue.changed.notify_one();
         }
@@ -166,20 +291,60 @@ impl Drop for Feed {
 }
 
 impl Updates {
-    /// Returns the next update, or `None` once the copy has been discarded.
+    /// Returns the next update, or `None` once the feed has ended. Cancelling it loses nothing.
     pub async fn next(&mut self) -> Option<Update> {
         loop {
             {
-                let mut state = self.0.state.lock();
-                if let Some(waiting) = state.updates.pop_front() {
+                let mut state = self.queue.state.lock();
+                if let Some((waiting, numbers)) = state.updates.pop_front() {
                     state.bytes -= waiting.bytes;
-                    return Some(waiting.update.clone());
+                    drop(state);
+                    return Some(match (&waiting.update, numbers) {
+                        (Update::Rows(changes), Some(numbers)) => selected(changes, numbers),
+                        (update, _) => update.clone(),
+                    });
                 }
                 if state.has_overflowed || state.is_closed {
                     return state.has_overflowed.then_some(Update::Overflow);
                 }
             }
-            self.0.changed.notified().await;
+            let Some(progress) = &mut self.progress else {
+                self.queue.changed.notified().await;
+                continue;
+            };
+            tokio::select! {
+                biased;
+                () = self.queue.changed.notified() => continue,
+                _ = progress.interval.tick() => {}
+            }
+            if let Some(update) = progress.report(&self.queue) {
+                return Some(update);
+            }
         }
+    }
+}
+
+impl Progress {
+    /// Returns the feed's frontiers, if they are new and the subscriber has all rows before them.
+    fn report(&mut self, queue: &Queue) -> Option<Update> {
+        // The rows before these frontiers have been queued by now, so they are read first.
+        let latest = self.latest.lock().clone()?;
+        let state = queue.state.lock();
+        let has_all = state.updates.is_empty() && !state.awaits_frontiers && !state.has_overflowed;
+        let is_new = !self.reported.as_ref().is_some_and(|known| Arc::ptr_eq(known, &latest));
+        if !has_all || !is_new {
+            return None;
+        }
+        self.reported = Some(Arc::clone(&latest));
+        Some(Update::Reached(latest))
+    }
+}
+
+/// Returns the update that has only the rows with these numbers.
+fn selected(changes: &Changes, numbers: Vec<u32>) -> Update {
+    let weights = numbers.iter().map(|number| changes.weights[*number as usize]).collect();
+    match take_record_batch(&changes.rows, &UInt32Array::from(numbers)) {
+        Ok(rows) => Update::Rows(Arc::new(Changes { rows, weights })),
+        Err(error) => Update::Interrupted(error.to_string().into()),
     }
 }

@@ -16,8 +16,8 @@
 //!    within their memory, and [`permits`] admits them. `added_columns` keeps the state of a table
 //!    through `ADD COLUMN`, and `hot` keeps what steps use in memory. [`temporal`] orders the steps
 //!    of a temporal join, and `loads` gives it the commit time of a large `COPY`.
-//! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers. A statement that
-//!    reads a table together with views takes a [`fork`] of it.
+//! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers, whom [`routing`]
+//!    finds by key. A statement that reads a table together with views takes a [`fork`] of it.
 //! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
 //!    [`request`], `leases` serves it, and [`relay`] merges their changes. A node that is still
 //!    building a whole copy reads another node's in the same way.
@@ -57,6 +57,7 @@ pub mod ranges;
 pub mod rates;
 pub mod relay;
 pub mod request;
+pub mod routing;
 pub mod rows;
 pub mod shards;
 mod state;

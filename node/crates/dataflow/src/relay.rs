@@ -17,7 +17,7 @@ use std::time::Duration;
 use alluvium_core::ids::NodeId;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::Changes;
+use alluvium_views::dataflow::{Changes, KeyRange};
 use futures::future::select_all;
 use futures::{StreamExt, stream};
 use tokio::sync::{mpsc, oneshot};
@@ -26,6 +26,7 @@ use super::request::{Frontiers, includes, merge};
 use super::shards::{ShardUpdates, Shards};
 use crate::copies::{Dataflows, blocking};
 use crate::feed::{BACKLOG_BYTES_MAX, Feed, Joining, Update, Updates};
+use crate::routing::Key;
 use crate::rows::Batches;
 
 /// The time that the shards get to stop at one frontier by themselves.
@@ -73,21 +74,25 @@ impl From<SqlError> for End {
     }
 }
 
-/// Returns frontiers at or beyond `floor`, the rows of all shards there, and their later changes.
+/// Returns frontiers at or beyond `floor`, the rows of all shards in `ranges` there, and the later
+/// changes, which are only those with `key` if there is one.
 pub async fn subscribe(
     of: &Shards,
     dataflows: Arc<Dataflows>,
     floor: Frontiers,
+    ranges: &[KeyRange],
+    key: Option<&Key>,
 ) -> Result<(Frontiers, Batches, Updates), SqlError> {
     let (leases, totals) = of.settle(floor).await?;
     let frontiers = totals.frontiers;
     let nodes = leases.leased.nodes();
-    let key = (of.view.id, nodes.clone());
+    let id = (of.view.id, nodes.clone());
     let (reply, joined) = oneshot::channel();
-    let running = dataflows.relays.lock().get(&key).cloned();
+    let running = dataflows.relays.lock().get(&id).cloned();
     let running = running.filter(|_| !of.plan.graph.has_idle_after());
     // Without a running relay, the reply is dropped.
-    let _ = running.map(|it| it.send(Joining { frontiers: frontiers.clone(), reply }));
+    let _ = running
+        .map(|it| it.send(Joining { frontiers: frontiers.clone(), key: key.cloned(), reply }));
     let updates = if let Ok(updates) = joined.await {
         updates
     } else {
@@ -101,14 +106,14 @@ pub async fn subscribe(
             bytes_max: BACKLOG_BYTES_MAX.min(dataflows.step_bytes_max),
         };
         let (mut feed, (joins, joining)) = (Feed::default(), mpsc::unbounded_channel());
-        let updates = feed.subscribe(&dataflows.backlog);
+        let updates = feed.subscribe_to(key, &dataflows.backlog);
         dataflows.relays.lock().retain(|_, joins| !joins.is_closed());
-        dataflows.relays.lock().insert(key, joins);
+        dataflows.relays.lock().insert(id, joins);
         tokio::spawn(Relay { of: of.clone(), nodes, dataflows, gathered, feed }.run(joining));
         updates
     };
     // The scans fail if a lease has expired, so their success shows that no shard has gone on.
-    let snapshot = leases.leased.begin(&[of.plan.graph.output.all()]).await?;
+    let snapshot = leases.leased.begin(ranges).await?;
     Ok((frontiers, stream::iter(snapshot).flatten().boxed(), updates))
 }
 
@@ -128,12 +133,12 @@ impl Relay {
     ) -> Result<Infallible, End> {
         let mut published = self.gathered.target.clone();
         while self.feed.has_subscribers() {
-            let mut reply = None;
+            let mut joined = None;
             tokio::select! {
                 taken = self.gathered.take_any() => taken?,
                 Some(subscriber) = joining.recv() => {
                     merge(&mut self.gathered.target, &subscriber.frontiers);
-                    reply = Some(subscriber.reply);
+                    joined = Some(subscriber);
                 }
                 () = tokio::time::sleep(CHECK_INTERVAL) => self.check_holders()?,
             }
@@ -142,8 +147,10 @@ impl Relay {
                 published.clone_from(&self.gathered.target);
                 self.publish().await?;
             }
-            // The subscriber may have disconnected.
-            let _ = reply.map(|it| it.send(self.feed.subscribe(&self.dataflows.backlog)));
+            if let Some(Joining { key, reply, .. }) = joined {
+                // The subscriber may have disconnected.
+                let _ = reply.send(self.feed.subscribe_to(key.as_ref(), &self.dataflows.backlog));
+            }
         }
         Err(End::Closed)
     }

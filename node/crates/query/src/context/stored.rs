@@ -11,8 +11,10 @@ use alluvium_dataflow::copies::blocking;
 use alluvium_dataflow::feed::Updates;
 use alluvium_dataflow::maintainer::ReadGuard;
 use alluvium_dataflow::maintainer::frontiers;
+use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::relay;
-use alluvium_dataflow::rows::{Batches, begin_all};
+use alluvium_dataflow::routing::Key;
+use alluvium_dataflow::rows::{Batches, begin_ranges};
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Index, KeyRange, Output};
@@ -59,7 +61,7 @@ pub struct Found {
 
 /// The rows at some frontiers, and their changes from there on. Both need [`StoredRows::shown`].
 pub struct Followed {
-    /// The rows.
+    /// The rows. If a key was given, there may be others besides those that have it.
     pub snapshot: BatchStream,
     /// The frontier of each source stream.
     pub frontiers: BTreeMap<StreamId, Frontier>,
@@ -143,7 +145,11 @@ pub(crate) trait ReadStored {
         freshness: &'a Freshness,
     ) -> BoxFuture<'a, Result<Found, SqlError>>;
 
-    fn follow<'a>(&'a self, stored: &'a StoredRows) -> BoxFuture<'a, Result<Followed, SqlError>>;
+    fn follow<'a>(
+        &'a self,
+        stored: &'a StoredRows,
+        key: Option<&'a Key>,
+    ) -> BoxFuture<'a, Result<Followed, SqlError>>;
 }
 
 impl ReadStored for Context {
@@ -179,25 +185,37 @@ impl ReadStored for Context {
         .boxed()
     }
 
-    fn follow<'a>(&'a self, stored: &'a StoredRows) -> BoxFuture<'a, Result<Followed, SqlError>> {
+    fn follow<'a>(
+        &'a self,
+        stored: &'a StoredRows,
+        key: Option<&'a Key>,
+    ) -> BoxFuture<'a, Result<Followed, SqlError>> {
         async move {
             let RowsTable { view, plan, .. } = &stored.rows;
             let acknowledged = self.pin_sources(plan, &Freshness::Linearizable).await?;
             if plan.shards().is_some() {
                 let (shards, floor) = (self.shards(view, plan), frontiers(plan, &acknowledged));
+                // A lease has no access to indexes.
+                let (_, ranges) = ranges_with(plan, key, |order| order == 0)?;
                 let (frontiers, snapshot, updates) =
-                    relay::subscribe(&shards, self.dataflows()?, floor).await?;
+                    relay::subscribe(&shards, self.dataflows()?, floor, &ranges, key).await?;
                 return Ok(Followed { snapshot, frontiers, updates });
             }
             let (state, progress) = self.maintainer().lock(view, plan).await?;
             let pins = self.maintainer().pin_beyond(plan, &progress, &acknowledged).await?;
             let mut state = self.maintainer().advance(view, plan, state, &pins).await?;
-            let snapshot = begin_all(Arc::clone(plan), Arc::clone(&state.store)).await;
+            let (order, ranges) = ranges_with(plan, key, |order| {
+                let progress = state.progress.as_ref();
+                let is_complete = |index| progress.is_some_and(|known| known.is_complete(index));
+                plan.index(order).is_none_or(is_complete)
+            })?;
+            let store = Arc::clone(&state.store);
+            let (_, snapshot) = begin_ranges(Arc::clone(plan), store, order, ranges).await?;
             let frontiers = state.progress.iter().flat_map(|it| it.frontiers.clone()).collect();
             Ok(Followed {
                 snapshot,
                 frontiers,
-                updates: state.feed.subscribe(&self.dataflows()?.backlog),
+                updates: state.feed.subscribe_to(key, &self.dataflows()?.backlog),
             })
         }
         .boxed()
@@ -294,6 +312,36 @@ impl Context {
         };
         Ok(Some(Found { rows, frontiers: totals.frontiers, quarantined: totals.quarantined }))
     }
+}
+
+/// Returns the readable order that begins with the most columns of a key, and its ranges that have
+/// the rows with that key. If there is no such order, it returns all rows.
+fn ranges_with(
+    plan: &DataflowPlan,
+    key: Option<&Key>,
+    is_readable: impl Fn(usize) -> bool,
+) -> Result<(usize, Vec<KeyRange>), SqlError> {
+    let mut best = 0;
+    let mut leading: Vec<ArrayRef> = Vec::new();
+    for (order, output) in plan.orders().enumerate() {
+        let columns = output.order().iter().map(|(column, _)| *column);
+        let values = key.map(|key| key.leading(columns)).unwrap_or_default();
+        if leading.len() < values.len() && is_readable(order) {
+            best = order;
+            leading = values;
+        }
+    }
+    if leading.first().is_none_or(|values| SENT_RANGES_MAX < values.len()) {
+        return Ok((0, vec![plan.graph.output.all()]));
+    }
+
+    // The stored rows may have another representation than those that a condition reads.
+    let output = plan.order(best);
+    let mut stored = Vec::with_capacity(leading.len());
+    for (values, (column, _)) in leading.iter().zip(output.order()) {
+        stored.push(cast(values, output.schema().field(*column).data_type())?);
+    }
+    Ok((best, output.ranges_of(&stored)?))
 }
 
 /// Returns the first rows within `ranges` of some shards, each of which is in the order of

@@ -7,6 +7,7 @@ use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::RowsVisible;
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_dataflow::routing::Key;
 use alluvium_sql::error::SqlError;
 use arrow::array::ArrayRef;
 use arrow::array::RecordBatch;
@@ -137,6 +138,18 @@ impl Engine {
         &'a self,
         stored: &'a StoredRows,
     ) -> BoxFuture<'a, Result<Followed, SqlError>> {
-        self.inner.follow(stored)
+        self.follow_key(stored, None)
+    }
+
+    /// Like [`Engine::follow`], for the rows with a key if there is one.
+    ///
+    /// # Errors
+    /// See [`Engine::follow`].
+    pub fn follow_key<'a>(
+        &'a self,
+        stored: &'a StoredRows,
+        key: Option<&'a Key>,
+    ) -> BoxFuture<'a, Result<Followed, SqlError>> {
+        self.inner.follow(stored, key)
     }
 }

@@ -70,7 +70,7 @@ impl Horizon {
     }
 }
 
-fn integers(rows: &RecordBatch, name: &str) -> Result<Int64Array, SqlError> {
+pub(super) fn integers(rows: &RecordBatch, name: &str) -> Result<Int64Array, SqlError> {
     let column = rows.column(rows.schema_ref().index_of(name)?);
     Ok(cast(column, &DataType::Int64)?.as_primitive::<Int64Type>().clone())
 }

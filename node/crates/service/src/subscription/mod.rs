@@ -7,11 +7,14 @@
 //! Once a stream has transactions, a subscription goes from one cut to the next, in the order of
 //! append times (`backlog`). It reports a frontier only between transactions.
 //!
+//! A subscriber whose condition has a key gets live events from a shared feed instead (`keyed`).
+//!
 //! Invariant: every event after the starting point is delivered once and in partition order, is
 //! filtered out, or is reported as [`Missed`].
 
 mod backlog;
 pub mod consumers;
+mod keyed;
 mod position;
 pub mod reader;
 
@@ -25,6 +28,7 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Frontier;
+use alluvium_dataflow::routing::Key;
 use alluvium_formats::rows::own_bytes;
 use alluvium_query::{ErrorKind, SqlError};
 use alluvium_runtime::ingest::streams::ServedStream;
@@ -37,6 +41,7 @@ use tokio::sync::mpsc;
 
 use self::backlog::{Ahead, Horizon};
 use self::consumers::{Commit, Consumer, Consumers};
+use self::keyed::Joined;
 use self::reader::{PartitionReader, Read, event_schema};
 use crate::client::ClientContext;
 use crate::node::Node;
@@ -119,6 +124,9 @@ struct Follower {
     by: ClientContext,
     schema: SchemaRef,
     condition: Option<Arc<dyn Evaluate>>,
+    /// The values that the condition requires, by which the shared feed finds the subscriber.
+    key: Option<Key>,
+    joined: Option<Joined>,
     /// By partition number.
     readers: Vec<PartitionReader>,
     reached: Reached,
@@ -184,6 +192,7 @@ pub async fn subscribe(
     let (schema, condition) = (event_schema(&served), request.condition.trim());
     let compile = || node.view_reader.condition(&schema, condition);
     let condition = (!condition.is_empty()).then(compile).transpose()?;
+    let key = condition.as_deref().and_then(|condition| Key::of(condition, &schema, Some));
     let frontier = Box::pin(start(node, &by.caller, &served, &request)).await?;
     let reader = |(number, _)| PartitionReader::new(node, by, &served, number);
     let (sender, messages) = mpsc::channel(1);
@@ -192,6 +201,8 @@ pub async fn subscribe(
         by: by.clone(),
         schema: Arc::clone(&schema),
         condition,
+        key,
+        joined: None,
         readers: served.stream.partitions().map(reader).collect(),
         reached: Reached { stream, id, frontier },
         cut: Vec::new(),
@@ -273,8 +284,11 @@ impl Follower {
         Ok(rights.on_table(Privilege::Select, &self.reached.stream)?)
     }
 
-    /// Reads each partition once, and then waits if there was nothing.
+    /// Takes events from the shared feed, or reads each partition once and waits if it had none.
     async fn round(&mut self) -> Result<(), SqlError> {
+        if self.keyed_round().await? {
+            return Ok(());
+        }
         let (mut has_read, mut has_sent, mut is_behind) = (false, false, false);
         let mut has_news = false;
         let limits = Box::pin(self.limits()).await?;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use alluvium_core::ids::ViewId;
 use alluvium_core::schema::{Column, StreamSchema};
 use alluvium_core::stream::Stream;
+use alluvium_dataflow::routing::Key;
 use alluvium_formats::columns::{column_type_of_field, log_schema};
 use alluvium_formats::rows::{InvalidRows, decode_ipc, decode_json};
 use alluvium_views::fold::{Definition, DefinitionError, Evaluate, EvaluateError, KeyRange, Keys};
@@ -316,6 +317,26 @@ impl ViewGroups {
         }
         let range = keys.pop().map_or_else(KeyRange::all, |key| KeyRange::prefix(&key));
         Ok(ReadKeys { keys: Keys::Range(range), is_prefix })
+    }
+
+    /// Returns the groups to read in order to find all that have a subscriber's key.
+    pub(super) fn keys_with(&self, key: &Key) -> Result<Keys, EvaluateError> {
+        let leading = key.leading(self.keys.iter().map(|part| part.group));
+        let Some(first) = leading.first() else { return Ok(Keys::All) };
+        let mut values = Vec::with_capacity(leading.len());
+        for (column, part) in leading.iter().zip(&self.keys) {
+            values.push(cast(column, part.field.data_type())?);
+        }
+        let mut keys = self.encode(&values, first.len())?;
+        keys.sort_unstable();
+        keys.dedup();
+        if leading.len() == self.keys.len() {
+            return Ok(Keys::These(keys));
+        }
+        Ok(match keys.as_slice() {
+            [prefix] => Keys::Range(KeyRange::prefix(prefix)),
+            _ => Keys::All,
+        })
     }
 
     /// Formats the key columns for an error message.

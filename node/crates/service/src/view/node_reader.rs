@@ -1,11 +1,13 @@
 //! Implements [`ViewReader`] on the views of a running node.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use alluvium_base::clock::Moment;
 use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::stream::Frontier;
+use alluvium_dataflow::feed::{BACKLOG_BYTES_MAX, Backlog};
+use alluvium_dataflow::routing::Key;
 use alluvium_query::host::{Freshness, HostError};
 use alluvium_query::read_memory::ReadMemory;
 use alluvium_query::views::ViewCompiler;
@@ -19,9 +21,12 @@ use arc_swap::ArcSwap;
 use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
+use futures::FutureExt;
 
 use super::holds::{Holds, check_cut};
+use super::keyed_groups;
 use super::partitions::{self, Changed, Gathered, Location, Retries, ViewPartitionError};
+use super::shared_feeds::{KeyedReader, Publisher, SharedFeeds, Source};
 use super::stream_ends::StreamEnds;
 use super::{Finish, GroupsChanged, GroupsRead, ViewAccessError, ViewGroups, ViewReader, Wait};
 
@@ -39,6 +44,9 @@ pub struct NodeViewReader {
     memory: Arc<ReadMemory>,
     prepared: ArcSwap<BTreeMap<ViewId, Arc<ViewGroups>>>,
     stream_ends: StreamEnds,
+    pub(crate) shared_feeds: SharedFeeds,
+    /// This reader, for the tasks that publish to the feeds.
+    this: Weak<NodeViewReader>,
 }
 
 /// A generation of a view, as this node serves it.
@@ -85,8 +93,13 @@ impl NodeViewReader {
         compiler: ViewCompiler,
         engine: Engine,
         memory: Arc<ReadMemory>,
-    ) -> NodeViewReader {
-        NodeViewReader {
+    ) -> Arc<NodeViewReader> {
+        // All subscribers of a node share one budget.
+        let backlog = match engine.host().dataflows() {
+            Some(dataflows) => Arc::clone(&dataflows.backlog),
+            None => Backlog::new(BACKLOG_BYTES_MAX),
+        };
+        Arc::new_cyclic(|this| NodeViewReader {
             streams,
             views,
             compiler,
@@ -94,7 +107,9 @@ impl NodeViewReader {
             memory,
             prepared: ArcSwap::default(),
             stream_ends: StreamEnds::default(),
-        }
+            shared_feeds: SharedFeeds::new(backlog),
+            this: Weak::clone(this),
+        })
     }
 
     fn prepare(&self, served: &ServedView) -> Result<Arc<ViewGroups>, ViewAccessError> {
@@ -373,6 +388,22 @@ impl ViewReader for NodeViewReader {
         }
         let watermark = watermarks.values().min().copied();
         Ok(GroupsChanged { groups, removed, frontier, watermark, watermarks })
+    }
+
+    async fn join_feed(&self, view: &Arc<ViewGroups>, key: &Key) -> Option<KeyedReader> {
+        let reader: Arc<dyn ViewReader> = self.this.upgrade()?;
+        let schema = SchemaRef::clone(&view.schema);
+        let source = Source { stream: view.stream.id, view: Some(view.id), schema };
+        let present = Box::pin(async move {
+            let latest = Wait::For(Freshness::Linearizable);
+            let read = self.read(view, &latest, Keys::These(Vec::new())).await;
+            read.ok().map(|read| read.frontier)
+        });
+        let followed = Arc::clone(view);
+        let start = move |publisher: Publisher, since: Frontier| {
+            keyed_groups::publish(reader, followed, publisher, since).boxed()
+        };
+        self.shared_feeds.join(source, key, present, start).await
     }
 
     fn condition(&self, columns: &SchemaRef, sql: &str) -> Result<Arc<dyn Evaluate>, SqlError> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::stream::Frontier;
+use alluvium_dataflow::routing::Key;
 use alluvium_query::host::{Freshness, HostError};
 use alluvium_query::{Engine, SqlError, StoredRows};
 use alluvium_views::fold::Groups;
@@ -17,6 +18,7 @@ use async_trait::async_trait;
 use tokio::task::spawn_blocking;
 
 use super::groups::{KeyError, ViewGroups};
+use super::shared_feeds::KeyedReader;
 
 /// Read access to a node's views that bypasses the SQL engine.
 #[async_trait]
@@ -47,6 +49,13 @@ pub trait ViewReader: Send + Sync + Debug + 'static {
         since: &Frontier,
         groups_max: usize,
     ) -> Result<GroupsChanged, ViewAccessError>;
+
+    /// Joins the subscribers that share one reader of the view's changes, for the groups with a
+    /// key. Returns `None` if the caller must use [`ViewReader::changed`].
+    async fn join_feed(&self, view: &Arc<ViewGroups>, key: &Key) -> Option<KeyedReader> {
+        let _ = (view, key);
+        None
+    }
 
     /// Compiles a SQL predicate over `columns`.
     fn condition(&self, columns: &SchemaRef, sql: &str) -> Result<Arc<dyn Evaluate>, SqlError>;
@@ -116,6 +125,19 @@ pub struct GroupsChanged {
     pub watermark: Option<i64>,
     /// The watermarks of the partitions, as far as they are known.
     pub watermarks: BTreeMap<PartitionNumber, i64>,
+}
+
+impl GroupsChanged {
+    /// Returns the changes of a view that has reached a frontier without any.
+    pub(super) fn none(frontier: Frontier) -> GroupsChanged {
+        GroupsChanged {
+            groups: Vec::new(),
+            removed: Vec::new(),
+            frontier,
+            watermark: None,
+            watermarks: BTreeMap::new(),
+        }
+    }
 }
 
 /// The failure of a lookup or subscription.

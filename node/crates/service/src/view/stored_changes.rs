@@ -10,6 +10,7 @@ use std::sync::Arc;
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::Frontier;
 use alluvium_dataflow::feed::Update;
+use alluvium_dataflow::routing::Key;
 use alluvium_query::{Engine, Followed, SqlError, StoredRows, SubscriptionFilter};
 use alluvium_views::dataflow::Changes;
 use alluvium_views::fold::{Evaluate, EvaluateError};
@@ -74,7 +75,10 @@ pub(super) async fn follow(
 
 impl Subscription<'_> {
     async fn run(&mut self, engine: &Engine, from: &Begin) -> Result<Infallible, End> {
-        let Followed { mut snapshot, frontiers, mut updates } = engine.follow(self.rows).await?;
+        let condition = self.condition.as_deref();
+        let key = condition.and_then(|condition| Key::of(condition, &self.rows.schema, Some));
+        let Followed { mut snapshot, frontiers, mut updates } =
+            engine.follow_key(self.rows, key.as_ref()).await?;
         self.check_current(engine).await?;
         let view = self.name.to_owned();
         if let Begin::Frontier { frontier, view: generation, .. } = from {
@@ -94,15 +98,21 @@ impl Subscription<'_> {
             self.finish(&frontiers).await?;
         }
         drop(snapshot);
+        let mut has_routed_rows = false;
         loop {
             match updates.next().await {
                 Some(Update::Rows(changes)) => {
                     self.check_current(engine).await?;
                     self.add_changes(&changes).await?;
+                    has_routed_rows = key.is_some();
                 }
                 Some(Update::Reached(frontiers)) => {
                     self.check_current(engine).await?;
-                    self.finish(&frontiers).await?;
+                    // A frontier without rows would reveal that a hidden row has the key.
+                    if !has_routed_rows || self.held.is_some() {
+                        self.finish(&frontiers).await?;
+                    }
+                    has_routed_rows = false;
                 }
                 Some(Update::Overflow) => {
                     return Err(End::Failed(ViewAccessError::Forgotten { view }));

@@ -4,14 +4,17 @@
 //! client that knows the frontier can therefore resume it. A slow subscriber costs no memory; it
 //! sees fewer, later versions of each group.
 //!
+//! If the condition fixes columns of `GROUP BY`, the changed groups come from a shared feed
+//! (`shared_feeds`) whenever the subscriber keeps up with it.
+//!
 //! Invariant: a client that applies all changes up to a frontier by key holds the view's groups as
 //! of that frontier or later.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::stream::Frontier;
+use alluvium_dataflow::routing::Key;
 use arrow::datatypes::SchemaRef;
 
 use alluvium_query::host::Freshness;
@@ -24,20 +27,23 @@ use super::finality::Finality;
 use super::groups::{ViewGroups, keep, mask};
 use super::policy::{GroupPolicy, outdated};
 use super::reader::{GroupsChanged, GroupsRead, ViewAccessError, ViewReader, Wait};
-use super::stored_changes;
+use super::shared_feeds::{KeyedReader, Next};
+use super::{keyed_groups, stored_changes};
 
 /// The maximum number of groups per poll, which is a few milliseconds of work.
-const GROUPS_MAX: usize = 10_000;
+pub(super) const GROUPS_MAX: usize = 10_000;
 
 /// The pause between polls. It coalesces frequent changes to a group and is too short for a person
 /// to notice.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 struct Subscription {
     view: Arc<ViewGroups>,
     /// Applied before the condition, which must not see a hidden row.
     policy: Option<GroupPolicy>,
     condition: Option<Arc<dyn Evaluate>>,
+    /// The values that the condition requires of group columns, which never change in a group.
+    key: Option<Key>,
     sender: Sender,
 }
 
@@ -110,7 +116,9 @@ async fn begin(
     }
     let (condition, sender) = (condition(&view.schema)?, Sender::new(view.id, &view.schema, parts));
     let policy = filter.map(|filter| GroupPolicy::new(filter, &view));
-    let mut subscription = Subscription { view, policy, condition, sender };
+    let key_of = |condition| Key::of(condition, &view.schema, |column| view.shows[column]);
+    let key = condition.as_deref().and_then(key_of);
+    let mut subscription = Subscription { view, policy, condition, key, sender };
     match subscription.follow(reader, &request.from).await? {
         Ok(()) | Err(Disconnected) => Ok(()),
     }
@@ -151,18 +159,20 @@ impl Subscription {
                 read.frontier
             }
         };
+        let mut feed = None;
         loop {
+            // Finality needs the watermark of every poll, which the feed does not carry.
+            if let Some(key) = self.key.as_ref().filter(|_| feed.is_none() && finality.is_none()) {
+                feed = reader.join_feed(&self.view, key).await;
+            }
+            if self.follow_feed(reader, &mut feed, &mut since).await?.is_err() {
+                return Ok(Err(Disconnected));
+            }
             let changed = tokio::select! {
                 biased;
                 () = self.sender.parts.closed() => return Ok(Err(Disconnected)),
                 changed = reader.changed(&self.view, &since, GROUPS_MAX) => changed?,
-                () = Finality::until_idle(finality.as_ref()) => GroupsChanged {
-                    groups: Vec::new(),
-                    removed: Vec::new(),
-                    frontier: since.clone(),
-                    watermark: None,
-                    watermarks: BTreeMap::new(),
-                },
+                () = Finality::until_idle(finality.as_ref()) => GroupsChanged::none(since.clone()),
             };
             let sent = self.publish(reader, changed, &since, finality.as_mut(), Published::Changes);
             since = match sent.await? {
@@ -171,6 +181,37 @@ impl Subscription {
             };
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Sends changes from the feed and advances `since`, until the subscriber must poll itself.
+    async fn follow_feed(
+        &mut self,
+        reader: &dyn ViewReader,
+        feed: &mut Option<KeyedReader>,
+        since: &mut Frontier,
+    ) -> Result<Result<(), Disconnected>, ViewAccessError> {
+        while let Some(keyed) = feed.as_mut() {
+            let next = tokio::select! {
+                biased;
+                () = self.sender.parts.closed() => return Ok(Err(Disconnected)),
+                next = keyed.next(since) => next,
+            };
+            match next {
+                Next::Changes(changes, frontier) => {
+                    let kind =
+                        if changes.is_empty() { Published::Changes } else { Published::Routed };
+                    let changed = keyed_groups::received(&self.view, &changes, frontier);
+                    let changed = changed.map_err(|error| self.computed(error))?;
+                    match self.publish(reader, changed, since, None, kind).await? {
+                        Ok(frontier) => *since = frontier,
+                        Err(Disconnected) => return Ok(Err(Disconnected)),
+                    }
+                }
+                Next::Behind => break,
+                Next::Closed => *feed = None,
+            }
+        }
+        Ok(Ok(()))
     }
 
     /// Sends the changes after `before`, except those held back until they are final. Returns the
@@ -183,6 +224,10 @@ impl Subscription {
         finality: Option<&mut Finality>,
         kind: Published,
     ) -> Result<Result<Frontier, Disconnected>, ViewAccessError> {
+        if let Some(key) = self.key.as_ref().filter(|_| kind != Published::Routed) {
+            let restricted = keyed_groups::restrict(&self.view, key, &mut changed);
+            restricted.map_err(|error| self.computed(error))?;
+        }
         let mut sent = changed.frontier.clone();
         if let Some(finality) = finality {
             let watermark = finality.watermark(&changed);
@@ -204,12 +249,16 @@ impl Subscription {
             policy.restrict(&self.view, &mut changed).await?;
         }
         let rows = match kind {
-            Published::Changes => self.changes(&changed),
+            Published::Changes | Published::Routed => self.changes(&changed),
             Published::Snapshot { .. } => {
                 changed.groups.iter().map(|groups| self.upserts(groups)).collect()
             }
         };
         let rows = rows.map_err(|error| self.computed(error))?;
+        // A frontier without rows would reveal that a hidden group has the key.
+        if kind == Published::Routed && rows.iter().all(|batch| batch.num_rows() == 0) {
+            return Ok(Ok(changed.frontier));
+        }
         let sent = (self.view.stream.definition.name.clone(), sent);
         let sent = (kind != Published::Snapshot { is_complete: false }).then_some(sent);
         Ok(match self.sender.send(&rows, sent).await {
@@ -224,10 +273,12 @@ impl Subscription {
         from: &Begin,
     ) -> Result<Start, ViewAccessError> {
         let latest = Wait::For(Freshness::Linearizable);
+        let wanted = self.key.as_ref().map_or(Ok(Keys::All), |key| self.view.keys_with(key));
+        let wanted = wanted.map_err(|error| self.computed(error))?;
         let remembering = self.policy.as_mut().filter(|policy| policy.remembers_keys());
         match from {
             Begin::Now => {
-                let keys = if remembering.is_some() { Keys::All } else { Keys::These(Vec::new()) };
+                let keys = if remembering.is_some() { wanted } else { Keys::These(Vec::new()) };
                 let read = reader.read(&self.view, &latest, keys).await?;
                 if let Some(policy) = remembering {
                     for part in 0..read.groups.parts() {
@@ -240,7 +291,7 @@ impl Subscription {
             Begin::Frontier { .. } if remembering.is_some() => {
                 Err(ViewAccessError::Forgotten { view: self.view.name.clone() })
             }
-            Begin::Snapshot => Ok(Start::With(reader.read(&self.view, &latest, Keys::All).await?)),
+            Begin::Snapshot => Ok(Start::With(reader.read(&self.view, &latest, wanted).await?)),
             Begin::Frontier { stream, frontier, view } => {
                 // The subscriber would keep stale rows for groups that this generation lacks.
                 if view.is_some_and(|view| view != self.view.id) {
@@ -325,6 +376,8 @@ enum Published {
         is_complete: bool,
     },
     Changes,
+    /// Changes that the feed has found by the subscriber's key.
+    Routed,
 }
 
 enum Start {

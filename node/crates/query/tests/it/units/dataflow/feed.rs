@@ -2,10 +2,72 @@
 
 use std::sync::Arc;
 
-use alluvium_dataflow::feed::{Backlog, Feed, Update};
+use alluvium_dataflow::feed::{Backlog, Feed, Update, Updates};
+use alluvium_dataflow::routing::Key;
 use alluvium_views::dataflow::Changes;
+use alluvium_views::fold::{Evaluate, EvaluateError};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use futures::FutureExt;
+
+/// A condition that allows these values in the columns `a` and `b`, or any if there are none.
+#[derive(Debug)]
+struct Requires(Vec<i64>, Vec<i64>);
+
+impl Evaluate for Requires {
+    fn evaluate(&self, _: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
+        panic!("a feed evaluates no condition")
+    }
+
+    fn required_values(&self, column: &str) -> Option<ArrayRef> {
+        let values = if column == "a" { &self.0 } else { &self.1 };
+        Some(Arc::new(Int64Array::from(values.clone())))
+    }
+}
+
+/// Returns the weights of the rows that wait for a subscriber.
+fn waiting(updates: &mut Updates) -> Vec<i64> {
+    let mut weights = Vec::new();
+    while let Some(update) = updates.next().now_or_never() {
+        match update {
+            Some(Update::Rows(changes)) => weights.extend_from_slice(&changes.weights),
+            other => panic!("{other:?}"),
+        }
+    }
+    weights
+}
+
+#[tokio::test]
+async fn a_step_reaches_only_the_subscribers_of_its_keys() {
+    let a: ArrayRef = Arc::new(Int64Array::from(vec![Some(1), Some(2), Some(1), None]));
+    let b: ArrayRef = Arc::new(Int64Array::from(vec![7, 7, 8, 7]));
+    let rows = RecordBatch::try_from_iter([("a", a), ("b", b)]).unwrap();
+    let cases: [(Requires, &[i64]); 5] = [
+        (Requires(vec![1], vec![]), &[-1, 3]),
+        (Requires(vec![1], vec![]), &[-1, 3]),
+        (Requires(vec![2, 1], vec![7]), &[-1, 2]),
+        (Requires(vec![], vec![7]), &[-1, 2, 4]),
+        (Requires(vec![0], vec![]), &[]),
+    ];
+    let backlog = Backlog::new(100_000);
+    let mut feed = Feed::default();
+    let mut subscribers = Vec::new();
+    for (condition, _) in &cases {
+        let key = Key::of(condition, rows.schema_ref(), Some).unwrap();
+        subscribers.push(feed.subscribe_to(Some(&key), &backlog));
+    }
+    let step = Update::Rows(Arc::new(Changes { rows, weights: vec![-1, 2, 3, 4] }));
+
+    // Those that are left keep their rows while the others go.
+    while !subscribers.is_empty() {
+        feed.send(|| step.clone());
+        for (updates, (_, expected)) in subscribers.iter_mut().zip(&cases) {
+            assert_eq!(waiting(updates), *expected);
+        }
+        subscribers.pop();
+    }
+    assert!(!feed.has_subscribers());
+    assert_eq!(backlog.bytes(), 0);
+}
 
 #[test]
 fn the_slowest_subscriber_of_any_copy_is_cut_off_when_the_budget_is_used_up() {

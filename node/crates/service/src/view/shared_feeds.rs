@@ -1,0 +1,189 @@
+//! Reads the changes of a fold or stream once for all subscribers that have a key.
+//!
+//! One task for each source follows it from the present and publishes to a [`Feed`], which finds
+//! the subscribers of each row. The task ends when it has no subscribers, or meets anything
+//! unusual, such as an error.
+//!
+//! The feed is only a shortcut. A subscriber keeps its own frontier, and reads the source itself
+//! while it is behind the feed, or after it has been cut off.
+//!
+//! Invariant: a subscriber gets changes up to a frontier only if they include every change with its
+//! key between its own frontier and that one.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use alluvium_core::ids::{StreamId, ViewId};
+use alluvium_core::stream::Frontier;
+use alluvium_dataflow::feed::{Backlog, Feed, Update, Updates};
+use alluvium_dataflow::routing::Key;
+use alluvium_views::dataflow::Changes;
+use arrow::datatypes::SchemaRef;
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+
+/// The interval at which a feed checks that it still has subscribers.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The feeds of a node's folds and streams.
+#[derive(Debug)]
+pub(crate) struct SharedFeeds {
+    backlog: Arc<Backlog>,
+    feeds: Mutex<Vec<(Source, Weak<Mutex<SharedFeed>>)>>,
+}
+
+/// What a feed follows.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Source {
+    pub stream: StreamId,
+    /// The generation of a fold over the stream, or `None` for its events.
+    pub view: Option<ViewId>,
+    /// The columns, which a stream can change.
+    pub schema: SchemaRef,
+}
+
+/// The sending end of a feed.
+pub(crate) struct Publisher {
+    stream: StreamId,
+    shared: Arc<Mutex<SharedFeed>>,
+}
+
+/// The receiving end of one subscriber.
+#[derive(Debug)]
+pub struct KeyedReader {
+    updates: Updates,
+    /// The frontier after which `gathered` and `updates` have all changes with the key.
+    start: Frontier,
+    /// The changes whose frontier has not arrived yet.
+    gathered: Vec<Arc<Changes>>,
+}
+
+/// What a subscriber does next.
+pub(crate) enum Next {
+    /// It sends these changes, which lead to the frontier. They may begin before its own. There are
+    /// none if the feed only reports its progress.
+    Changes(Vec<Arc<Changes>>, Frontier),
+    /// It reads the source itself, and then asks again.
+    Behind,
+    /// It reads the source itself, and then joins anew.
+    Closed,
+}
+
+#[derive(Debug)]
+struct SharedFeed {
+    feed: Feed,
+    /// The frontier up to which changes have been published.
+    reached: Frontier,
+}
+
+impl SharedFeeds {
+    pub fn new(backlog: Arc<Backlog>) -> SharedFeeds {
+        SharedFeeds { backlog, feeds: Mutex::default() }
+    }
+
+    /// Subscribes to the feed of a source. If there is none, `publish` is started at the frontier
+    /// that `present` finds. Returns `None` if it finds none.
+    pub async fn join(
+        &self,
+        source: Source,
+        key: &Key,
+        present: BoxFuture<'_, Option<Frontier>>,
+        publish: impl FnOnce(Publisher, Frontier) -> BoxFuture<'static, ()>,
+    ) -> Option<KeyedReader> {
+        let running = find(&self.feeds.lock(), &source);
+        if let Some(shared) = running {
+            return Some(self.subscribe(&shared, key));
+        }
+        let reached = present.await?;
+
+        // Another subscriber may have started the feed meanwhile.
+        let mut feeds = self.feeds.lock();
+        if let Some(shared) = find(&feeds, &source) {
+            return Some(self.subscribe(&shared, key));
+        }
+        let shared = SharedFeed { feed: Feed::default(), reached: reached.clone() };
+        let shared = Arc::new(Mutex::new(shared));
+        let reader = self.subscribe(&shared, key);
+        let publisher = Publisher { stream: source.stream, shared: Arc::clone(&shared) };
+        feeds.retain(|(_, shared)| shared.strong_count() != 0);
+        feeds.push((source, Arc::downgrade(&shared)));
+
+        // The task owns the feed, so its end closes the queues.
+        let publishing = publish(publisher, reached);
+        tokio::spawn(async move {
+            tokio::select! {
+                () = publishing => {}
+                () = abandoned(&shared) => {}
+            }
+        });
+        Some(reader)
+    }
+
+    fn subscribe(&self, shared: &Mutex<SharedFeed>, key: &Key) -> KeyedReader {
+        let mut shared = shared.lock();
+        let updates = shared.feed.subscribe_to(Some(key), &self.backlog);
+        KeyedReader { updates, start: shared.reached.clone(), gathered: Vec::new() }
+    }
+}
+
+fn find(
+    feeds: &[(Source, Weak<Mutex<SharedFeed>>)],
+    source: &Source,
+) -> Option<Arc<Mutex<SharedFeed>>> {
+    feeds.iter().filter(|feed| feed.0 == *source).find_map(|feed| feed.1.upgrade())
+}
+
+/// Completes when a feed has no subscribers.
+async fn abandoned(shared: &Mutex<SharedFeed>) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        if !shared.lock().feed.has_subscribers() {
+            return;
+        }
+    }
+}
+
+impl Publisher {
+    /// Publishes all changes from the previous frontier to this one. Nobody joins in between.
+    pub fn publish(&self, changes: Vec<Changes>, frontier: &Frontier) {
+        let mut shared = self.shared.lock();
+        for part in changes {
+            shared.feed.send(|| Update::Rows(Arc::new(part)));
+        }
+        let frontiers = BTreeMap::from([(self.stream, frontier.clone())]);
+        shared.feed.send(|| Update::Reached(Arc::new(frontiers)));
+        shared.reached.clone_from(frontier);
+    }
+}
+
+impl KeyedReader {
+    /// Waits for news for a subscriber that has sent all changes before `since`. Cancelling it
+    /// loses nothing.
+    pub(crate) async fn next(&mut self, since: &Frontier) -> Next {
+        while includes(since, &self.start) {
+            match self.updates.next().await {
+                Some(Update::Rows(changes)) => self.gathered.push(changes),
+                Some(Update::Reached(frontiers)) => {
+                    let changes = std::mem::take(&mut self.gathered);
+                    self.start = frontiers.values().next().cloned().unwrap_or_default();
+
+                    // Skip what the subscriber has read itself. If it is ahead in only some
+                    // partitions, it reads the others too, so that its frontier never moves back.
+                    let is_repeated = !changes.is_empty() && includes(since, &self.start);
+                    if includes(&self.start, since) && !is_repeated {
+                        return Next::Changes(changes, self.start.clone());
+                    }
+                }
+                Some(Update::Overflow | Update::Interrupted(_)) | None => return Next::Closed,
+            }
+        }
+        Next::Behind
+    }
+}
+
+/// Returns true if no partition of `frontier` lies before `floor`.
+fn includes(frontier: &Frontier, floor: &Frontier) -> bool {
+    let offset = |partition| frontier.0.get(partition).copied().unwrap_or_default();
+    floor.0.iter().all(|(partition, end)| *end <= offset(partition))
+}
