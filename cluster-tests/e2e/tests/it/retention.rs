@@ -37,6 +37,11 @@ async fn one_customer_is_erased_from_dataflows() -> Result<()> {
 }
 
 #[tokio::test]
+async fn one_customer_is_erased_from_views_that_run_for_years() -> Result<()> {
+    run(&["unittest", "retention.test_long_lived_erasure"]).await
+}
+
+#[tokio::test]
 async fn a_fold_gains_a_measure() -> Result<()> {
     run(&["unittest", "retention.test_measures"]).await
 }

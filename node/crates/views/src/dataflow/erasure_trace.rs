@@ -31,7 +31,6 @@ const MIXES_ROWS: Obstacle = "mixes the rows of the stream with others, so it ca
 const HAS_FORGOTTEN: Obstacle = "keeps only the best rows or values, of groups that the columns of \
                                  the condition do not determine, so it cannot replace deleted ones";
 const HAS_HORIZON: Obstacle = "frees its state by a watermark, so it cannot retract rows";
-const IS_TEMPORAL: Obstacle = "has a temporal join, so it cannot retract rows";
 const HAS_NESTED_KEY: Obstacle =
     "joins on a range and on an array or struct, so it cannot list rows";
 const KEEPS_VALUES: Obstacle = "may have deleted values in its state, and can find them only by a \
@@ -167,7 +166,8 @@ fn trace_through(
     let node = &graph.nodes[id];
     let width = node.schema.fields().len();
     Ok(Some(match &node.operator {
-        Operator::Filter(_) => input.clone(),
+        // A temporal join stores no event, and its rows begin with the columns of theirs.
+        Operator::Filter(_) | Operator::TemporalJoin(_) => input.clone(),
         Operator::Project(columns) => {
             input.moved(|key| columns.iter().position(|it| it.is_trivial() && it.reads(key)))
         }
@@ -200,7 +200,6 @@ fn trace_through(
             }
             input.within(width - 1)
         }
-        Operator::TemporalJoin(_) => return Err(IS_TEMPORAL),
         Operator::Gate(_) => return Err(HAS_HORIZON),
         Operator::Source(_) | Operator::Constant(_) | Operator::Upsert(_) => return Err(LOSES_KEY),
     }))
@@ -292,6 +291,15 @@ fn taints_through(node: &Node, inputs: &[&[Taint]]) -> Result<Option<Vec<Taint>>
                 return Err(KEEPS_VALUES);
             }
             return Ok(None);
+        }
+        // The row that an erased key has found may have a name.
+        Operator::TemporalJoin(join) => {
+            let is_found_by_key = join.key_columns().any(|it| input[it] == Taint::Condition);
+            let of_table = if is_found_by_key { Taint::Text } else { Taint::Measurement };
+            let width = node.schema.fields().len();
+            taints_of(node, |column| {
+                join.event_column(column, width).map_or(of_table, |column| input[column])
+            })
         }
         // Any column of another operator may come from any column of its inputs.
         _ => {

@@ -73,6 +73,19 @@ impl TemporalJoin {
         format!("temporal {kind} join by {key} at {} with {}", self.time, self.table.description())
     }
 
+    /// Returns the columns of the events that find a row of the table.
+    pub(super) fn key_columns(&self) -> impl Iterator<Item = usize> {
+        self.key.keys.iter().map(|(column, _)| *column)
+    }
+
+    /// Returns the column of the events that a column of the output equals. The output has `width`
+    /// columns.
+    pub(super) fn event_column(&self, column: usize, width: usize) -> Option<usize> {
+        let shown = width - self.table.output.schema.fields().len();
+        let Some(of_table) = column.checked_sub(shown) else { return Some(column) };
+        self.key_columns().nth(self.table.place_in_key(of_table)?)
+    }
+
     /// Applies the changes of the table, joins the events, and frees what `settled` allows.
     pub(super) fn apply(
         &self,

@@ -82,6 +82,12 @@ impl Upsert {
         self.key.keys.iter().map(|(column, _)| *column)
     }
 
+    /// Returns the place of an output column in the key, if it is part of that.
+    pub(super) fn place_in_key(&self, column: usize) -> Option<usize> {
+        let input = self.columns[column]?;
+        self.key_columns().position(|key| key == input)
+    }
+
     /// Returns a batch with the stored row of one key, if that has a row. `node` is the operator's
     /// index in its graph.
     ///
