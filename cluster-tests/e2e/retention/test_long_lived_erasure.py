@@ -1,12 +1,14 @@
 """One customer is erased from the views that are made to run for years."""
 
+import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
 
 from federation.servers import Node, once_available, until
-from transactions.cluster import started
+from transactions.cluster import killed, started
 
 from .case import FLAGS
 from .folds import ANN
@@ -109,3 +111,118 @@ class TemporalJoins(LongLivedCase):
         node.sql("DROP MATERIALIZED VIEW names")
         self.assertIn('view "regions" cannot find the events', node.noticed(ERASE)[1])
         self.assertEqual(self.rows("TABLE regions"), [("north", 2)])
+
+
+HORIZON = "WITH (dataflow = true, final_after = '5 minutes')"
+RETAINED = "WITH (dataflow = true, final_after = '5 minutes', retention = '30 minutes')"
+WINDOWS = """SELECT customer, tumble(at, INTERVAL '10 minutes') AS start, count(*) AS n,
+  max(cents) AS most, count(DISTINCT cents) AS amounts FROM {0} GROUP BY 1, 2"""
+BY_CUSTOMER = "OVER (PARTITION BY customer ORDER BY at)"
+CLICKS = f"CREATE STREAM clicks {EVENTS} WITH ({TIMED})"
+NEAR = "c.at BETWEEN o.at AND o.at + INTERVAL '10 minutes'"
+
+
+class Horizons(LongLivedCase):
+    def erase_her(self) -> None:
+        """Ann has rows that are freed, final, and open. The others' later rows need their state."""
+        self.add("orders", ANN, 0)
+        self.order("bob", 1)
+        # This many rows give a running total a subtotal.
+        at = f"TIMESTAMPTZ '{self.origin}' + INTERVAL '10 minutes' + n * INTERVAL '1 second'"
+        self.node.sql(
+            f"INSERT INTO orders SELECT '{ANN}', 1, n, {at} FROM generate_series(1, 40) g(n)"
+        )
+        self.order("bob", 12)
+        self.expire()
+        self.add("orders", ANN, 28, 700)
+        self.order("bob", 29, 300)
+        for name in self.views:
+            self.assertNotEqual(self.rows(f"TABLE {name}"), self.rows(f"TABLE {name}_twin"), name)
+
+        self.node.sql(ERASE)
+        self.assert_twins()
+        self.assert_her_name_leaves_the_disk()
+
+        # Her next order is her first. Nothing is released or dropped that was erased.
+        with killed(self.node):
+            pass
+        self.order(ANN, 29, 5)
+        self.order("bob", 27)
+        self.order("cy", 50)
+        self.assert_twins()
+        self.order("cy", 66)
+        self.assert_twins()
+
+    def test_windows_and_sessions(self) -> None:
+        sessions = """SELECT customer, session(at, INTERVAL '3 minutes') AS start, count(*) AS n
+          FROM {0} GROUP BY 1, 2"""
+        self.start(
+            windows=f"{HORIZON} AS {WINDOWS}",
+            closed=f"{HORIZON} AS {WINDOWS} EMIT FINAL",
+            recent=f"{RETAINED} AS {WINDOWS} EMIT FINAL",
+            events=f"{RETAINED} AS SELECT customer, at FROM {{0}}",
+            visits=f"{HORIZON} AS {sessions}",
+        )
+        self.erase_her()
+
+    def test_lag_and_running_totals(self) -> None:
+        self.start(
+            gaps=f"{HORIZON} AS SELECT customer, at, lag(cents) {BY_CUSTOMER} AS was FROM {{0}}",
+            sums=f"{HORIZON} AS SELECT customer, at, sum(cents) {BY_CUSTOMER} AS spent FROM {{0}}",
+        )
+        self.erase_her()
+
+    def test_joins(self) -> None:
+        pairs = f"{HORIZON} AS SELECT o.customer, o.at, c.at AS clicked FROM {{0}} o"
+        self.start(
+            CLICKS,
+            near=f"{pairs} LEFT JOIN clicks c ON o.item = c.item AND {NEAR}",
+            latest=f"{pairs} ASOF JOIN clicks c MATCH_CONDITION (o.at >= c.at) ON o.item = c.item",
+            again=f"{pairs} JOIN {{0}} c ON o.customer = c.customer AND {NEAR}",
+        )
+        self.add("clicks", "bob", 2)
+        self.add("clicks", "bob", 25)
+        self.erase_her()
+        self.add("clicks", "bob", 30)
+        self.assert_twins()
+
+    def test_the_totals_of_a_reader_follow(self) -> None:
+        top = "SELECT customer, sum(n) AS n FROM {0}_closed GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT 1"
+        closed = f"CREATE MATERIALIZED VIEW {{0}}_closed {HORIZON} AS {WINDOWS} EMIT FINAL"
+        self.start(closed.format("orders"), closed.format("kept"), top=f"AS {top}")
+        self.erase_her()
+
+    def test_a_view_that_mixes_her_rows_with_others_is_in_the_way(self) -> None:
+        before = "SELECT customer, at, lag(cents) OVER (PARTITION BY item ORDER BY at) FROM {0}"
+        node = self.start(before=f"{HORIZON} AS {before}")
+        self.order(ANN, 0)
+        self.expire()
+        self.order(ANN, 1)
+        self.assertIn('"before" frees its state by a watermark', node.error(ERASE))
+        self.assert_twins()
+
+    def test_orders_that_arrive_meanwhile_count_once(self) -> None:
+        node = self.start(windows=f"{HORIZON} AS {WINDOWS}")
+        self.order("bob", 20)
+        self.expire()
+        is_done = threading.Event()
+
+        def keep_ordering() -> None:
+            while not is_done.is_set():
+                self.add("orders", ANN, 20)
+                self.add("orders", ANN, 0)
+                self.rows("TABLE windows")
+
+        with ThreadPoolExecutor(1) as pool:
+            ordering = pool.submit(keep_ordering)
+            try:
+                for _ in range(3):
+                    node.sql(ERASE)
+            finally:
+                is_done.set()
+            ordering.result()
+
+        # The orders of minute 0 have expired, and do so again.
+        hers = f"WHERE customer = '{ANN}'"
+        in_time = node.sql(f"SELECT count(*) FROM orders {hers} AND at > '{self.origin}'")
+        self.assertEqual(self.rows(f"SELECT coalesce(sum(n), 0) FROM windows {hers}"), in_time)

@@ -15,7 +15,7 @@ use alluvium_core::meta::erasures::Erasure;
 use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
-    self, Eraser, ErasureCursor, Graph, Limits, Progress, StepError, Stored, Writes, finish_erasure,
+    Eraser, ErasureCursor, Graph, Limits, Progress, StepError, Stored, Writes, finish_erasure,
 };
 use arrow::array::RecordBatch;
 
@@ -197,8 +197,7 @@ impl Stepper<'_> {
             let eraser = Arc::clone(eraser);
             let work = move |step: Step<'_>| {
                 let Step { graph, events, stored, progress, limits } = step;
-                let events = eraser.erased_events(events)?;
-                Ok((dataflow::step(graph, &events, stored, progress, limits)?.writes, next))
+                Ok((eraser.restore(graph, events, stored, progress, limits)?, next))
             };
             let moved;
             (state, moved) =

@@ -82,6 +82,16 @@ impl KeyCodec {
         }
         self.tail.shorten(&rows, columns).map(EncodedRows::Shortened)
     }
+
+    /// Returns one array for each key. The codec must have no tail.
+    pub fn decode<'a>(
+        &self,
+        rows: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<Vec<ArrayRef>, ArrowError> {
+        let rows = Vec::from_iter(rows);
+        let parser = self.converter.parser();
+        self.converter.convert_rows(rows.iter().map(|row| parser.parse(row)))
+    }
 }
 
 impl RowCodec {

@@ -1,8 +1,8 @@
 //! Removes the rows with some keys from the state of a dataflow, in slices.
 //!
-//! The [sites](super::erasure_trace) take turns. Each slice reads some entries of one site, and a
-//! step without events retracts those that have an erased key. A site finds such rows by itself, so
-//! it ignores those among its input.
+//! Any [purges](super::purge) come first. Then the [sites](super::erasure_trace) take turns. Each
+//! slice reads some entries of one site, and a step without events retracts those that have an
+//! erased key. A site finds such rows by itself, so it ignores those among its input.
 //!
 //! The removal is idempotent. Its cursor is therefore not stored, and a restart begins it again.
 
@@ -22,15 +22,16 @@ use super::band::SPAN_BYTES;
 use super::changes::{Changes, canonical};
 use super::codec::RowCodec;
 use super::context::{Limits, StepError};
-use super::erasure_trace::{Obstacle, Site};
+use super::erasure_trace::{Obstacle, Places, Site};
 use super::graph::{Graph, NodeId, Operator};
 use super::group::Group;
 use super::join::Join;
 use super::lifetime::free;
 use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::Progress;
+use super::purge::Purge;
 use super::state::{Copies, ENTRY_OVERHEAD, Space, StorageError, Stored, Writes};
-use super::step::step_with;
+use super::step::{Purpose, step_with};
 
 /// The part of a step's memory that the entries of a slice may take.
 const SLICE_SHARE: usize = 16;
@@ -41,7 +42,8 @@ const ERASED_REASON: &str = "the reason was erased by a DELETE";
 /// Computes the hash of an encoded key.
 pub type HashKey = fn(&[u8]) -> KeyHash;
 
-type Entry = (Vec<u8>, Vec<u8>);
+/// A key and its value.
+pub(super) type Entry = (Vec<u8>, Vec<u8>);
 
 /// One erasure, traced through one graph.
 #[derive(Debug)]
@@ -49,15 +51,25 @@ pub struct Eraser {
     sources: KeyColumns,
     keys: BTreeSet<KeyHash>,
     hash: HashKey,
+    purges: Vec<Purge>,
     sites: Vec<Site>,
 }
 
 /// The place at which a removal goes on.
 #[derive(Clone, Debug, Default)]
 pub struct ErasureCursor {
-    site: usize,
-    /// The key of the next entry of the site.
+    /// The number of purges and sites that are finished.
+    finished: usize,
+    /// The key of the next entry.
     first: Vec<u8>,
+}
+
+impl ErasureCursor {
+    /// Moves to an entry of the same purge or site, or else to the next one.
+    fn move_to(&mut self, next: Option<Vec<u8>>) {
+        self.finished += usize::from(next.is_none());
+        self.first = next.unwrap_or_default();
+    }
 }
 
 /// What an erasure changes in one step.
@@ -92,14 +104,15 @@ impl Eraser {
     /// # Errors
     /// Fails if [`Graph::check_erasing`] does.
     pub fn new(graph: &Graph, erasure: &Erasure, hash: HashKey) -> Result<Eraser, Obstacle> {
-        let sites = graph.sites(&erasure.sources)?;
-        Ok(Eraser { sources: erasure.sources.clone(), keys: erasure.keys.clone(), hash, sites })
+        let Places { purges, sites } = graph.places(&erasure.sources)?;
+        let sources = erasure.sources.clone();
+        Ok(Eraser { sources, keys: erasure.keys.clone(), hash, purges, sites })
     }
 
-    /// Returns true if the removal has passed all sites.
+    /// Returns true if the removal has passed all purges and sites.
     #[must_use]
     pub fn is_finished(&self, cursor: &ErasureCursor) -> bool {
-        cursor.site == self.sites.len()
+        cursor.finished == self.purges.len() + self.sites.len()
     }
 
     /// Does a slice of the deferred work, or else removes the erased rows among the next
@@ -116,14 +129,19 @@ impl Eraser {
         progress: &mut Progress,
         limits: &Limits,
     ) -> Result<Writes, StepError> {
+        let bytes_max = (limits.bytes_max / SLICE_SHARE).max(1);
+        let is_due = progress.deferred.is_empty();
+        if is_due && cursor.finished < self.purges.len() {
+            return self.purge(graph, cursor, entries_max, stored, progress, bytes_max);
+        }
+
         let mut removed = Writes::default();
         let mut found = Found::Nothing;
-        if let Some(site) = self.sites.get(cursor.site).filter(|_| progress.deferred.is_empty()) {
+        if is_due && let Some(site) = self.sites.get(cursor.finished - self.purges.len()) {
             // Read the next entries, and keep those with an erased key.
-            let bytes_max = (limits.bytes_max / SLICE_SHARE).max(1);
             let space = space_of(graph, site, stored);
             let (entries, mut next) = read(&space, &cursor.first, entries_max, bytes_max)?;
-            let rows = decode(graph, site, &entries)?;
+            let rows = decode(graph, site.node, site.input, &entries)?;
             let is_erased = self.are_erased(&rows, &site.keys)?;
             let erased = entries.into_iter().zip(&is_erased).filter(|(_, is_erased)| **is_erased);
             let mut erased = Vec::from_iter(erased.map(|(entry, _)| entry));
@@ -144,10 +162,7 @@ impl Eraser {
                 let weights = erased.iter().map(|(_, value)| -Copies::decode(value).count);
                 Found::Rows(site, Changes { rows, weights: weights.collect() })
             };
-            *cursor = match next {
-                Some(first) => ErasureCursor { site: cursor.site, first },
-                None => ErasureCursor { site: cursor.site + 1, first: Vec::new() },
-            };
+            cursor.move_to(next);
         }
 
         let sources = graph.nodes.iter().filter(|it| matches!(it.operator, Operator::Source(_)));
@@ -155,17 +170,53 @@ impl Eraser {
         let events = Vec::from_iter(events);
         let removal = Removal { eraser: self, found };
         let mut writes =
-            step_with(graph, &events, Some(&removal), stored, progress, limits)?.writes;
+            step_with(graph, &events, Purpose::Remove(&removal), stored, progress, limits)?.writes;
         writes.deletes.append(&mut removed.deletes);
         Ok(writes)
     }
 
-    /// Keeps, of one batch for each source, the events whose rows the removal has taken, and those
-    /// that an operator rereads.
+    /// Does a slice of the purge at which the cursor stands.
+    fn purge(
+        &self,
+        graph: &Graph,
+        cursor: &mut ErasureCursor,
+        entries_max: usize,
+        stored: &dyn Stored,
+        progress: &mut Progress,
+        bytes_max: usize,
+    ) -> Result<Writes, StepError> {
+        let purge = &self.purges[cursor.finished];
+        let space = purge.space(graph, stored);
+        let (mut entries, next) = read(&space, &cursor.first, entries_max, bytes_max)?;
+        if !entries.is_empty() {
+            let mut hashes = key_hashes(&purge.keys_of(graph, &entries)?, self.hash)?.into_iter();
+            entries.retain(|_| hashes.next().is_some_and(|hash| self.keys.contains(&hash)));
+        }
+
+        let (writes, count) = purge.remove(graph, &entries, stored, progress, bytes_max)?;
+        cursor.move_to(entries.get(count).map(|(key, _)| key.clone()).or(next));
+        Ok(writes)
+    }
+
+    /// Runs a step over events that the state has had before the removal, one batch for each
+    /// source. It applies those whose rows are missing, and moves no watermark.
     ///
     /// # Errors
-    /// Fails if a batch has other columns than its source.
-    pub fn erased_events(&self, events: &[RecordBatch]) -> Result<Vec<RecordBatch>, ArrowError> {
+    /// See [`StepError`]. `progress` must then be discarded.
+    pub fn restore(
+        &self,
+        graph: &Graph,
+        events: &[RecordBatch],
+        stored: &dyn Stored,
+        progress: &mut Progress,
+        limits: &Limits,
+    ) -> Result<Writes, StepError> {
+        let events = self.erased_events(events)?;
+        Ok(step_with(graph, &events, Purpose::Restore, stored, progress, limits)?.writes)
+    }
+
+    /// Keeps the events whose rows the removal has taken, and those that an operator rereads.
+    fn erased_events(&self, events: &[RecordBatch]) -> Result<Vec<RecordBatch>, ArrowError> {
         let mut erased = Vec::with_capacity(events.len());
         for (batch, source) in events.iter().zip(0..=u16::MAX) {
             if self.sites.iter().any(|site| site.rereads == Some(usize::from(source))) {
@@ -269,13 +320,19 @@ fn read(
     Ok((entries, next))
 }
 
-/// Returns the rows of some entries of a site. Of a group, that is its key.
-fn decode(graph: &Graph, site: &Site, entries: &[Entry]) -> Result<RecordBatch, ArrowError> {
+/// Returns the rows of some entries that a node, or after the last the result, has of one input. Of
+/// a group, that is its key.
+pub(super) fn decode(
+    graph: &Graph,
+    node: NodeId,
+    input: usize,
+    entries: &[Entry],
+) -> Result<RecordBatch, ArrowError> {
     let keys = entries.iter().map(|(key, _)| key.as_slice());
-    let Some(node) = graph.nodes.get(site.node) else { return graph.output.codec.decode(keys) };
+    let Some(node) = graph.nodes.get(node) else { return graph.output.codec.decode(keys) };
     match &node.operator {
-        Operator::Join(join) if join.bands.is_some() => decode_banded(join, site.input, entries),
-        Operator::Join(join) => join.inputs[site.input].rows.decode(keys),
+        Operator::Join(join) if join.bands.is_some() => decode_banded(join, input, entries),
+        Operator::Join(join) => join.inputs[input].rows.decode(keys),
         Operator::Window(window) => window.rows.decode(keys),
         Operator::Timer(timer) => timer.rows.decode(keys),
         Operator::Group(group) => {
@@ -301,7 +358,7 @@ fn decode_banded(join: &Join, side: usize, entries: &[Entry]) -> Result<RecordBa
 
 /// Removes groups with the values of their aggregates, until those exceed `bytes_left`. Returns the
 /// maps of the operator, and the number of groups that are gone.
-fn remove_groups<'a>(
+pub(super) fn remove_groups<'a>(
     group: &Group,
     node: NodeId,
     entries: &[Entry],

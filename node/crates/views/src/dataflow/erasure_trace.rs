@@ -12,6 +12,8 @@
 //! partition, so a row that comes again changes nothing. It therefore *rereads* all events that
 //! remain, and the best of those takes the place of an erased row.
 //!
+//! Where a horizon acts, rows are [purged](super::purge_trace) instead, and none is retracted.
+//!
 //! A source without the key may go on counting the deleted events: see [`Graph::check_counting`].
 
 use alluvium_core::meta::erasures::KeyColumns;
@@ -19,19 +21,20 @@ use arrow::datatypes::DataType;
 
 use super::graph::{Graph, Node, NodeId, Operator};
 use super::join::{Join, UnpairedRows};
+use super::purge::Purge;
+use super::purge_trace::{purge_outlet, purged_nodes, trace_purged};
 use super::window::{Bound, Window};
 
 /// The reason for which a view cannot follow a `DELETE`. It completes "the view …".
 pub type Obstacle = &'static str;
 
-const LOSES_KEY: Obstacle = "stores rows or groups without the plain columns of the condition, so \
-                             it cannot find those of the deleted events";
+pub(super) const LOSES_KEY: Obstacle = "stores rows or groups without the plain columns of the \
+                                        condition, so it cannot find those of the deleted events";
 const MIXES_ROWS: Obstacle = "mixes the rows of the stream with others, so it cannot tell which \
                               are those of the deleted events";
 const HAS_FORGOTTEN: Obstacle = "keeps only the best rows or values, of groups that the columns of \
                                  the condition do not determine, so it cannot replace deleted ones";
-const HAS_HORIZON: Obstacle = "frees its state by a watermark, so it cannot retract rows";
-const HAS_NESTED_KEY: Obstacle =
+pub(super) const HAS_NESTED_KEY: Obstacle =
     "joins on a range and on an array or struct, so it cannot list rows";
 const KEEPS_VALUES: Obstacle = "may have deleted values in its state, and can find them only by a \
                                 condition with = or IN on columns that it stores or groups by";
@@ -48,11 +51,18 @@ pub(super) struct Site {
     pub rereads: Option<usize>,
 }
 
+/// All state in which erased rows are looked for, in the order of the nodes.
+#[derive(Debug, Default)]
+pub(super) struct Places {
+    pub purges: Vec<Purge>,
+    pub sites: Vec<Site>,
+}
+
 /// What an erasure does to the output of a node.
 #[derive(Clone)]
-struct Trace {
+pub(super) struct Trace {
     /// Columns in which no row may keep an erased key.
-    keys: Option<Vec<usize>>,
+    pub keys: Option<Vec<usize>>,
     /// True if the node retracts all erased rows. Otherwise a later site must find them by `keys`.
     is_retracted: bool,
 }
@@ -70,13 +80,13 @@ enum Taint {
 
 impl Trace {
     /// Moves the key to the columns that `place` returns.
-    fn moved(&self, place: impl Fn(usize) -> Option<usize>) -> Trace {
+    pub fn moved(&self, place: impl Fn(usize) -> Option<usize>) -> Trace {
         let keys = self.keys.as_ref().and_then(|keys| keys.iter().map(|key| place(*key)).collect());
         Trace { keys, is_retracted: self.is_retracted }
     }
 
     /// Keeps the key if it lies in the first `width` columns.
-    fn within(&self, width: usize) -> Trace {
+    pub fn within(&self, width: usize) -> Trace {
         self.moved(|key| (key < width).then_some(key))
     }
 
@@ -93,33 +103,35 @@ impl Graph {
     /// # Errors
     /// Returns why they cannot.
     pub fn check_erasing(&self, sources: &KeyColumns) -> Result<bool, Obstacle> {
-        Ok(self.sites(sources)?.iter().any(|site| site.rereads.is_some()))
+        Ok(self.places(sources)?.sites.iter().any(|site| site.rereads.is_some()))
     }
 
-    /// Returns the sites in the order of their nodes.
-    pub(super) fn sites(&self, sources: &KeyColumns) -> Result<Vec<Site>, Obstacle> {
-        let has_gate = self.nodes.iter().any(|node| matches!(node.operator, Operator::Gate(_)));
-        if has_gate && !sources.is_empty() {
-            return Err(HAS_HORIZON);
-        }
-
-        let mut sites = Vec::new();
+    /// Traces the keys from these sources to the result.
+    pub(super) fn places(&self, sources: &KeyColumns) -> Result<Places, Obstacle> {
+        let is_purged = purged_nodes(self);
+        let mut places = Places::default();
         let mut traces: Vec<Option<Trace>> = Vec::with_capacity(self.nodes.len());
         for (id, node) in self.nodes.iter().enumerate() {
             let inputs = Vec::from_iter(node.inputs.iter().map(|input| traces[*input].clone()));
+            let stores_rows = node.has_state() && !node.operator.is_temporal_join();
             let trace = if let Operator::Source(source) = &node.operator {
                 let keys = sources.get(&(*source as u16));
                 let keys = keys.map(|keys| Vec::from_iter(keys.iter().copied().map(usize::from)));
                 keys.map(|keys| Trace { keys: Some(keys), is_retracted: false })
+            } else if is_purged[id] && stores_rows && inputs.iter().any(Option::is_some) {
+                Some(trace_purged(self, id, &inputs, &mut places.purges)?)
             } else {
-                trace_through(self, id, &inputs, &mut sites)?
+                trace_through(self, id, &inputs, &mut places.sites)?
             };
+            if let Some(trace) = &trace {
+                purge_outlet(self, id, trace, &mut places.purges)?;
+            }
             traces.push(trace);
         }
         if let Some(result) = traces.pop().flatten().filter(|result| !result.is_retracted) {
-            sites.push(result.site(self.nodes.len(), 0)?);
+            places.sites.push(result.site(self.nodes.len(), 0)?);
         }
-        Ok(sites)
+        Ok(places)
     }
 
     /// Checks that a source may go on counting deleted events: its rows reach the result only
@@ -167,7 +179,7 @@ fn trace_through(
     let width = node.schema.fields().len();
     Ok(Some(match &node.operator {
         // A temporal join stores no event, and its rows begin with the columns of theirs.
-        Operator::Filter(_) | Operator::TemporalJoin(_) => input.clone(),
+        Operator::Filter(_) | Operator::Gate(_) | Operator::TemporalJoin(_) => input.clone(),
         Operator::Project(columns) => {
             input.moved(|key| columns.iter().position(|it| it.is_trivial() && it.reads(key)))
         }
@@ -200,7 +212,6 @@ fn trace_through(
             }
             input.within(width - 1)
         }
-        Operator::Gate(_) => return Err(HAS_HORIZON),
         Operator::Source(_) | Operator::Constant(_) | Operator::Upsert(_) => return Err(LOSES_KEY),
     }))
 }

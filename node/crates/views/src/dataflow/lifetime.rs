@@ -7,11 +7,11 @@
 use std::ops::{ControlFlow, Range};
 
 use alluvium_core::time::Time;
-use arrow::array::{AsArray, RecordBatch};
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
 use arrow::error::ArrowError;
 
-use super::band::Span;
+use super::band::{SPAN_BYTES, Span};
 use super::changes::{Changes, canonical};
 use super::codec::{KeyCodec, SortKey, ascending};
 use super::fingerprint::keys_text;
@@ -29,7 +29,7 @@ pub struct Lifetime {
     /// The node whose changes have the keys. That is an input, or the operator itself for sessions
     /// and for [`End::Match`].
     pub(super) rows_of: NodeId,
-    keys: KeyCodec,
+    pub(super) keys: KeyCodec,
     end: End,
     /// An entry is due this many microseconds after its end.
     lag: i64,
@@ -124,7 +124,7 @@ impl Lifetime {
         format!("|free {} by {keys} of {} at {end} {}", self.node, self.rows_of, self.lag)
     }
 
-    fn side(&self) -> Option<usize> {
+    pub(super) fn side(&self) -> Option<usize> {
         match self.end {
             End::Column(_) | End::Order(_) => None,
             End::JoinKey { side, .. } | End::Span { side } => Some(side),
@@ -171,6 +171,15 @@ impl Lifetime {
             }
         }
         Ok(())
+    }
+
+    /// Returns the columns of the prefixes in some items of the schedule.
+    pub(super) fn decode<'a>(
+        &self,
+        items: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<Vec<ArrayRef>, ArrowError> {
+        let span_bytes = if matches!(self.end, End::Span { .. }) { SPAN_BYTES } else { 0 };
+        self.keys.decode(items.map(|item| &item[..item.len() - span_bytes]))
     }
 
     /// Returns the end of each row, and the span that follows its key in a band join.

@@ -33,6 +33,7 @@
 //! 7. `watermark` lets late events expire, and `expiry` (with `lifetime`, `trim`, `outlet` and
 //!    `schedule`) acts on what no other event can change.
 //! 8. `erasure` (with `erasure_trace` and `encoded_length`) removes the rows of deleted events.
+//!    `purge` (with `purge_trace`) does so where a horizon acts.
 
 mod added_columns;
 mod band;
@@ -61,6 +62,8 @@ mod outlet;
 mod output;
 mod pass;
 mod progress;
+mod purge;
+mod purge_trace;
 mod reach;
 mod reranking;
 mod running;

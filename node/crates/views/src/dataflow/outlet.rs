@@ -40,7 +40,7 @@ pub struct Outlet {
     pub(super) node: NodeId,
     pub(super) rule: OutletRule,
     times: Vec<RowTime>,
-    rows: RowCodec,
+    pub(super) rows: RowCodec,
 }
 
 impl RowTime {

@@ -18,7 +18,7 @@ use super::state::{Copies, ENTRY_OVERHEAD, Space, StorageError, Stored, Writes};
 const TIME_BYTES: usize = 8;
 
 /// The parts of a node's state that hold schedules. They lie just below its deferred work.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum SchedulePart {
     /// The keys of the operator's state, or those of the left input of a join.
     Keys = 0xfffe,
@@ -102,13 +102,18 @@ impl Due {
     }
 
     pub fn item(&self) -> &[u8] {
-        &self.key[TIME_BYTES..]
+        item_of(&self.key)
     }
 
     /// Returns its memory: it is read, and may be decoded.
     pub fn bytes(&self) -> usize {
         ENTRY_OVERHEAD + 2 * self.key.len()
     }
+}
+
+/// Returns the item in the key of an entry.
+pub(super) fn item_of(key: &[u8]) -> &[u8] {
+    &key[TIME_BYTES..]
 }
 
 fn encode(time: Time) -> [u8; TIME_BYTES] {

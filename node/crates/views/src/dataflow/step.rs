@@ -4,18 +4,20 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use arrow::array::RecordBatch;
+use arrow::error::ArrowError;
 
 use super::changes::Changes;
 use super::context::{Context, Limits, StepError};
 use super::deferred::Deferred;
 use super::erasure::Removal;
 use super::expiry::{Expiring, SWEEP};
-use super::graph::{Graph, Node, Operator};
+use super::graph::{Graph, Node, NodeId, Operator};
 use super::index_work::{IndexWork, before_cursor};
 use super::map;
 use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::{Progress, Usage};
 use super::state::{Copies, Space, StorageError, Stored, Writes};
+use super::watermark::{Gate, Marks};
 
 /// The outcome of a step.
 #[derive(Debug)]
@@ -26,6 +28,45 @@ pub struct Stepped {
     pub changes: Changes,
     /// The number of changes that each node has passed on, followed by that of the result.
     pub emitted: Vec<usize>,
+}
+
+/// What a step is for.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose<'a> {
+    /// It takes new events.
+    Advance,
+    /// It retracts erased rows.
+    Remove(&'a Removal<'a>),
+    /// It takes events again whose rows an erasure has removed.
+    Restore,
+}
+
+impl<'a> Purpose<'a> {
+    fn removal(self) -> Option<&'a Removal<'a>> {
+        match self {
+            Purpose::Remove(removal) => Some(removal),
+            Purpose::Advance | Purpose::Restore => None,
+        }
+    }
+
+    /// Returns the changes that a node gets in place of `inputs`, if any. See [`Removal::inputs`].
+    fn revise(self, node: NodeId, inputs: &[&Changes]) -> Result<Option<Vec<Changes>>, ArrowError> {
+        self.removal().map(|removal| removal.inputs(node, inputs)).transpose()
+    }
+
+    /// Returns the events that pass a gate. Only new ones move its marks.
+    fn admit(
+        self,
+        gate: &Gate,
+        node: u16,
+        events: &Changes,
+        marks: &mut Marks,
+    ) -> Result<Changes, ArrowError> {
+        match self {
+            Purpose::Advance | Purpose::Remove(_) => gate.apply(node, events, marks),
+            Purpose::Restore => gate.apply_again(node, events, marks),
+        }
+    }
 }
 
 /// Applies events, one batch for each source, and moves to the time of `progress`. Updates its
@@ -43,14 +84,14 @@ pub fn step(
     progress: &mut Progress,
     limits: &Limits,
 ) -> Result<Stepped, StepError> {
-    step_with(graph, events, None, stored, progress, limits)
+    step_with(graph, events, Purpose::Advance, stored, progress, limits)
 }
 
 /// Runs a [`step`], which may be part of an erasure.
 pub(super) fn step_with(
     graph: &Graph,
     events: &[RecordBatch],
-    removal: Option<&Removal<'_>>,
+    purpose: Purpose<'_>,
     stored: &dyn Stored,
     progress: &mut Progress,
     limits: &Limits,
@@ -66,7 +107,7 @@ pub(super) fn step_with(
     let mut outputs: Vec<Changes> = Vec::with_capacity(graph.nodes.len());
     for ((id, node), usage) in (0..OUTPUT_NODE).zip(&graph.nodes).zip(&mut progress.usage) {
         let inputs: Vec<&Changes> = node.inputs.iter().map(|input| &outputs[*input]).collect();
-        let revised = removal.map(|it| it.inputs(id.into(), &inputs)).transpose()?;
+        let revised = purpose.revise(id.into(), &inputs)?;
         let inputs = revised.as_ref().map_or(inputs, |revised| revised.iter().collect());
         // Unchanged inputs give an unchanged output. The first step runs every operator anyway,
         // because an aggregate without keys has a row even for an empty input.
@@ -78,7 +119,7 @@ pub(super) fn step_with(
             None => is_first || has_input || inputs.is_empty() || node.operator.reads_time(),
         };
         if !is_due {
-            let removed = removal.and_then(|it| it.output(id.into()));
+            let removed = purpose.removal().and_then(|it| it.output(id.into()));
             outputs.push(removed.unwrap_or_else(|| expiring.released(id, &node.schema)));
             continue;
         }
@@ -87,7 +128,7 @@ pub(super) fn step_with(
         let mut deferred = Deferred::new(stored, id);
         let mut output = match &node.operator {
             Operator::Source(index) => Changes::inserting(&node.schema, &events[*index])?,
-            Operator::Gate(gate) => gate.apply(id, inputs[0], &mut progress.marks)?,
+            Operator::Gate(gate) => purpose.admit(gate, id, inputs[0], &mut progress.marks)?,
             Operator::Upsert(upsert) => {
                 upsert.apply(&inputs[0].rows, &mut spaces[0], &mut context)?
             }
@@ -156,7 +197,7 @@ pub(super) fn step_with(
             emitted: Vec::new(),
         });
     };
-    let revised = removal.map(|it| it.inputs(graph.nodes.len(), &[result])).transpose()?;
+    let revised = purpose.revise(graph.nodes.len(), &[result])?;
     let result = revised.as_ref().map_or(result, |revised| &revised[0]);
     let result = store_result(graph, result, stored, progress, &mut writes, context)?;
     let emitted = outputs.iter().chain([&result]).map(Changes::len).collect();

@@ -161,6 +161,31 @@ impl Gate {
         if kept.len() == events.len() { Ok(events.clone()) } else { events.take(&kept) }
     }
 
+    /// Returns those of some events that it has had before which would not expire if they came now.
+    /// The state that the others need may be freed.
+    pub(super) fn apply_again(
+        &self,
+        node: u16,
+        events: &Changes,
+        marks: &Marks,
+    ) -> Result<Changes, ArrowError> {
+        let [times, partitions, ..] = self.columns.map(|it| events.rows.column(it));
+        let times = times.as_primitive::<TimestampMicrosecondType>();
+        let partitions = partitions.as_primitive::<Int32Type>();
+
+        let delay = self.delays.lateness.saturating_add(self.delays.final_after);
+        let mut kept = Vec::with_capacity(events.len());
+        for row in 0..events.len() {
+            let known = marks.partition(self, (node, partitions.value(row).cast_unsigned()));
+            let newest = self.newest_at(known, marks.closed.until);
+            let horizon = newest.map(|newest| newest.before(delay)).max(marks.horizon);
+            if times.is_null(row) || horizon <= Some(Time(times.value(row))) {
+                kept.push(row as u32);
+            }
+        }
+        events.take(&kept)
+    }
+
     /// Returns the newest event time of a partition that has had no further event until `time`.
     fn newest_at(&self, known: PartitionMark, time: Time) -> Option<Time> {
         let idle_after = self.delays.idle_after;
