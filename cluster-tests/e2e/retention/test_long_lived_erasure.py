@@ -226,3 +226,39 @@ class Horizons(LongLivedCase):
         hers = f"WHERE customer = '{ANN}'"
         in_time = node.sql(f"SELECT count(*) FROM orders {hers} AND at > '{self.origin}'")
         self.assertEqual(self.rows(f"SELECT coalesce(sum(n), 0) FROM windows {hers}"), in_time)
+
+
+class Unions(LongLivedCase):
+    def test_she_keeps_only_the_rows_of_retained_events(self) -> None:
+        both = "SELECT customer, cents FROM orders UNION ALL SELECT customer, -cents FROM refunds"
+        totals = f"SELECT customer, sum(cents)::BIGINT AS cents FROM ({both}) b GROUP BY customer"
+        node = self.start(
+            f"CREATE STREAM refunds {EVENTS} WITH ({TIMED}, retention = '1 second')",
+            f"CREATE MATERIALIZED VIEW ledger AS {both}",
+            f"CREATE MATERIALIZED VIEW balances AS {totals}",
+        )
+        for customer in (ANN, "bob"):
+            self.add("orders", customer, 0, 100)
+            self.add("refunds", customer, 1, 30)
+        self.expire()
+        self.expire("refunds")
+        self.add("orders", ANN, 2, 200)
+        self.add("refunds", ANN, 3, 7)
+        self.assertCountEqual(self.rows("TABLE balances"), [(ANN, 263), ("bob", 70)])
+
+        self.assertIn('with the rows of "refunds"', node.noticed(ERASE)[1])
+        self.assertCountEqual(self.rows("TABLE ledger"), [(ANN, -7), ("bob", 100), ("bob", -30)])
+        self.assertCountEqual(self.rows("TABLE balances"), [(ANN, -7), ("bob", 70)])
+        node.sql(f"DELETE FROM refunds WHERE customer = '{ANN}'")
+        self.assertEqual(self.rows("TABLE balances"), [("bob", 70)])
+        self.assert_her_name_leaves_the_disk()
+
+    def test_a_column_of_another_name_is_in_the_way(self) -> None:
+        node = self.start(
+            "CREATE STREAM deliveries (supplier TEXT)",
+            names="AS SELECT customer FROM {0} UNION ALL SELECT supplier FROM deliveries",
+        )
+        self.order(ANN, 0)
+        self.expire()
+        self.order(ANN, 1)
+        self.assertIn('"names" mixes the rows', node.error(ERASE))

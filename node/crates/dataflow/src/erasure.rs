@@ -4,13 +4,15 @@
 //!
 //! 1. It removes all rows with an erased key.
 //! 2. It applies again the events with those keys that it has had since the erasure's cut. Deleted
-//!    events are hidden, from this step and from a copy that has yet to reach them.
+//!    events are hidden, from this step and from a copy that has yet to reach them. In the other
+//!    streams of a union, it begins at the first event that is held.
 //! 3. It records the erasure in its progress.
 //!
 //! The first step undoes the second, so a copy that is interrupted simply begins again.
 
 use std::sync::Arc;
 
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::erasures::Erasure;
 use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
@@ -167,16 +169,17 @@ impl Stepper<'_> {
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
         let Some(progress) = &state.progress else { return Err(changed(self.view)) };
-        let Some((stream, own)) = pins.get(&erasure.stream) else { return Ok(state) };
-        let mut own = own.clone();
-        for pin in &mut own {
-            let cut = erasure.cut.0.get(&pin.partition).copied().unwrap_or_default();
-            pin.start = pin.start.max(cut);
-            pin.end = pin.end.min(progress.next(stream.id, pin.partition));
-        }
-        own.retain(|pin| pin.start < pin.end && !erasure.sources.is_empty());
-        let pins = Pins::from([(stream.id, (Arc::clone(stream), own))]);
         let scans = Vec::from_iter(erasure.sources.keys().copied().map(usize::from));
+        let stream_of = |scan: &usize| self.plan.streams[self.plan.scans[*scan].stream].id;
+        let mut pins = pins.clone();
+        pins.retain(|id, _| scans.iter().any(|scan| stream_of(scan) == *id));
+        for (id, (_, partitions)) in &mut pins {
+            for pin in partitions.iter_mut() {
+                pin.start = pin.start.max(self.cut(erasure, *id, pin.partition));
+                pin.end = pin.end.min(progress.next(*id, pin.partition));
+            }
+            partitions.retain(|pin| pin.start < pin.end);
+        }
 
         let mut size = StepSize::new(self.dataflows.step_events_max);
         let mut position = Progress::default();
@@ -204,6 +207,16 @@ impl Stepper<'_> {
                 self.erasure_step(state, ranges.as_ref(), count, &mut size, work).await?;
             position = moved.unwrap_or(position);
         }
+    }
+
+    /// Returns the first event of a partition that counts even if it has an erased key.
+    fn cut(&self, erasure: &Erasure, stream: StreamId, partition: PartitionNumber) -> Offset {
+        if stream == erasure.stream {
+            return erasure.cut.0.get(&partition).copied().unwrap_or_default();
+        }
+        // No event is released while an erasure is pending, so all copies find the same offset.
+        let released = self.host.holds().and_then(|holds| holds.released(stream, partition));
+        released.unwrap_or_default()
     }
 
     /// Runs one step over `count` rows. Returns the result of `work`, or `None` if the step needs

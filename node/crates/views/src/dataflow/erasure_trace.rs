@@ -14,7 +14,12 @@
 //!
 //! Where a horizon acts, rows are [purged](super::purge_trace) instead, and none is retracted.
 //!
+//! After a union, the rows of all inputs look alike. The other sources must then lose their rows
+//! with the keys too, and get back those of the events that remain: see [`Graph::united_with`].
+//!
 //! A source without the key may go on counting the deleted events: see [`Graph::check_counting`].
+
+use std::collections::BTreeSet;
 
 use alluvium_core::meta::erasures::KeyColumns;
 use arrow::datatypes::DataType;
@@ -104,6 +109,31 @@ impl Graph {
     /// Returns why they cannot.
     pub fn check_erasing(&self, sources: &KeyColumns) -> Result<bool, Obstacle> {
         Ok(self.places(sources)?.sites.iter().any(|site| site.rereads.is_some()))
+    }
+
+    /// Returns the other sources whose events a union mixes with those of `sources`, before any are
+    /// stored. There are none if old events cannot be applied again.
+    #[must_use]
+    pub fn united_with(&self, sources: &KeyColumns) -> BTreeSet<u16> {
+        let mut united = BTreeSet::new();
+        if self.has_horizon() || self.nodes.iter().any(|node| node.operator.is_temporal_join()) {
+            return united;
+        }
+
+        // Find the sources whose events reach each node without being stored.
+        let mut reaching: Vec<BTreeSet<u16>> = Vec::with_capacity(self.nodes.len());
+        for node in &self.nodes {
+            let own: BTreeSet<u16> = match &node.operator {
+                Operator::Source(source) => BTreeSet::from([*source as u16]),
+                _ if node.has_state() => BTreeSet::new(),
+                _ => node.inputs.iter().flat_map(|input| &reaching[*input]).copied().collect(),
+            };
+            if own.iter().any(|source| sources.contains_key(source)) {
+                united.extend(own.iter().copied().filter(|source| !sources.contains_key(source)));
+            }
+            reaching.push(own);
+        }
+        united
     }
 
     /// Traces the keys from these sources to the result.

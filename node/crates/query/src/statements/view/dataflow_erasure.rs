@@ -44,6 +44,8 @@ struct Effect {
     erased: KeyColumns,
     /// True if a deduplication must read all events of those again.
     rereads: bool,
+    /// The other streams whose sources are among those, because of a union.
+    united: BTreeSet<String>,
     /// If some go on counting the deleted events, the columns that those read.
     counted: Option<BTreeSet<String>>,
 }
@@ -125,25 +127,23 @@ fn effect_on(
     condition: Option<&Condition>,
     has_keys: bool,
 ) -> Result<Effect, Obstacle> {
-    let sources = plan.graph.nodes.iter().filter_map(|node| {
-        let Operator::Source(source) = &node.operator else { return None };
-        (plan.streams[plan.scans[*source].stream].id == stream).then_some((*source, &node.schema))
-    });
-    let sources = Vec::from_iter(sources);
+    let mut sources = sources_of(plan);
+    sources.retain(|(source, _)| plan.streams[plan.scans[*source].stream].id == stream);
 
     // First choice: the sources that have all columns of the condition lose their rows.
     let mut effect = Effect::default();
     if let Some(condition) = condition.filter(|_| has_keys) {
         for (source, schema) in &sources {
-            let place = |name: &String| u16::try_from(schema.index_of(name).ok()?).ok();
-            let keys: Option<Vec<u16>> = condition.columns.iter().map(place).collect();
-            effect.erased.extend(keys.map(|keys| (*source as u16, keys)));
+            effect.erased.extend(key_columns(condition, schema).map(|keys| (*source as u16, keys)));
+        }
+        if plan.graph.check_erasing(&effect.erased).is_err() {
+            effect.add_united(plan, condition);
         }
     }
     let erasing = plan.graph.check_erasing(&effect.erased);
     match erasing {
         Ok(rereads) => effect.rereads = rereads,
-        Err(_) => effect.erased.clear(),
+        Err(_) => effect = Effect::default(),
     }
 
     // The others go on counting.
@@ -157,6 +157,21 @@ fn effect_on(
         effect.counted.get_or_insert_default().extend(names);
     }
     Ok(effect)
+}
+
+/// Returns the number and the columns of each source.
+fn sources_of(plan: &DataflowPlan) -> Vec<(usize, &SchemaRef)> {
+    let sources = plan.graph.nodes.iter().filter_map(|node| {
+        let Operator::Source(source) = &node.operator else { return None };
+        Some((*source, &node.schema))
+    });
+    sources.collect()
+}
+
+/// Returns the columns of a source that have the names of those of a condition.
+fn key_columns(condition: &Condition, source: &SchemaRef) -> Option<Vec<u16>> {
+    let place = |name: &String| u16::try_from(source.index_of(name).ok()?).ok();
+    condition.columns.iter().map(place).collect()
 }
 
 /// Returns the columns of a source that a condition reads. An unknown one may read all.
@@ -222,12 +237,32 @@ async fn catch_up(
 }
 
 impl Effect {
+    /// Adds the sources that a union mixes with the erased ones. A column of another name may have
+    /// the keys of other things, such as suppliers, so its rows must stay.
+    fn add_united(&mut self, plan: &DataflowPlan, condition: &Condition) {
+        let united = plan.graph.united_with(&self.erased);
+        for (source, schema) in sources_of(plan) {
+            if united.contains(&(source as u16))
+                && let Some(keys) = key_columns(condition, schema)
+            {
+                self.erased.insert(source as u16, keys);
+                self.united.insert(plan.streams[plan.scans[source].stream].definition.name.clone());
+            }
+        }
+    }
+
     fn notices(&self, name: &str) -> Vec<String> {
         let mut notices = Vec::new();
         if !self.erased.is_empty() {
             notices.push(format!(
                 "view \"{name}\" loses the rows of all events that satisfy the condition, also of \
                  those that retention has deleted; the others keep their history"
+            ));
+        }
+        for stream in &self.united {
+            notices.push(format!(
+                "view \"{name}\" mixes those rows with the rows of \"{stream}\", and keeps only \
+                 those with the same keys whose events \"{stream}\" retains"
             ));
         }
         if let Some(columns) = &self.counted {
