@@ -6,11 +6,12 @@ from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from urllib.error import HTTPError
 from urllib.parse import urlencode
 
 from .case import PASSWORD, WAIT_SECONDS, Case
 
-SUMS = "SELECT tenant, id, sum(n) AS n FROM events GROUP BY tenant, id"
+SUMS = "SELECT tenant, id, sum(n)::bigint AS n FROM events GROUP BY tenant, id"
 RELATIONS = ["t", "fold", "flow", "sharded"]
 #: The interval at which a subscriber with a key gets frontiers without rows.
 PROGRESS_SECONDS = 5
@@ -133,7 +134,8 @@ class Conditions(Case):
         self.write("(50, 'a', 1)")
         for page in pages:
             self.assertEqual(changes(page.rows()), [("upsert", "a", 50)])
-            self.assertLessEqual(page.empty_count, 2 + (time.monotonic() - began) / PROGRESS_SECONDS)
+            intervals = (time.monotonic() - began) / PROGRESS_SECONDS
+            self.assertLessEqual(page.empty_count, 2 + intervals)
 
     def test_the_frontier_advances_without_rows(self) -> None:
         pages = [self.page(name, "tenant = 'c'") for name in ["fold", "flow", "events"]]
@@ -185,3 +187,31 @@ class Conditions(Case):
         self.node.sql("CREATE POLICY own ON events USING (id < 100)")
         self.write("(100, 'c', 1), (6, 'c', 1)")
         self.assertEqual([row["id"] for row in page.rows()], [6])
+
+    def test_a_parameter_is_one_value(self) -> None:
+        odd = "a\\' OR tenant <> '' --"
+        self.session.execute("INSERT INTO t VALUES (5, %s, -3)", [odd])
+        self.session.execute("INSERT INTO events VALUES (5, %s, -3)", [odd])
+        where = "tenant = $1 AND n = $2 AND $3 AND '$1' <> $1"
+        for name in [*RELATIONS, "events"]:
+            page = self.page(name, where, parameters=json.dumps([odd, -3, True]))
+            self.assertEqual([row["id"] for row in page.rows()], [5])
+
+    def test_a_bad_condition_is_refused_with_its_cause(self) -> None:
+        for where, parameters, cause in [
+            ("id = $2", "[1]", "no value was given for $2"),
+            ("id = $1", "[1, 2]", "does not use"),
+            ("", "[1]", "no condition"),
+            ("id = $1", "[[1]]", "JSON array"),
+            ("id = $1", "1", "JSON array"),
+            ("id = 1 AS one", "", "one expression"),
+            ("id = 1; SELECT 1", "", "42601"),
+            ("id = 1) OR (true", "", "42601"),
+        ]:
+            for name in ["t", "fold", "events"]:
+                with self.subTest(where, name=name):
+                    with self.assertRaises(HTTPError) as raised:
+                        self.page(name, where, parameters=parameters)
+                    with raised.exception as response:
+                        self.assertEqual(response.code, 400)
+                        self.assertIn(cause, response.read().decode())

@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
 use alluvium_sql::limits;
+use alluvium_sql::parser::literal::{self, Literal};
 use alluvium_sql::settings::SessionSettings;
 use datafusion::common::{DFSchema, Result};
 use datafusion::execution::SessionState;
@@ -110,9 +111,20 @@ pub fn condition_state(base: &SessionState) -> Result<SessionState> {
     Ok(state)
 }
 
-/// Plans a condition on the columns of `schema`.
-pub fn condition(state: &SessionState, text: &str, schema: &DFSchema) -> Result<Expr> {
-    let condition = state.sql_to_expr(text, &state.config_options().sql_parser.dialect)?;
+/// Plans a condition on the columns of `schema`, with values for its parameters.
+pub fn condition(
+    state: &SessionState,
+    text: &str,
+    parameters: &[Literal],
+    schema: &DFSchema,
+) -> Result<Expr> {
+    let parsed = state.sql_to_expr_with_alias(text, &state.config_options().sql_parser.dialect)?;
+    if let Some(alias) = parsed.alias {
+        let reason = format!("syntax error at \"{}\": a condition is one expression", alias.value);
+        return Err(SqlError::syntax(reason).into());
+    }
+    let mut condition = parsed.expr;
+    literal::bind(&mut condition, parameters)?;
     // The rules rewrite statements, and this one consists of nothing but an expression.
     let mut statement = ast::Statement::Assert { condition, message: None };
     SUBJECTS.iter().try_for_each(|rules| (rules.syntax)(&mut statement, state))?;

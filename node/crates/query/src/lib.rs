@@ -68,6 +68,7 @@ pub use self::transaction::{Kept, KeptCause, Savepoint, Transaction, WriteProgre
 pub use alluvium_sql::copy::{CopyBatch, CopyIn, CopyOut, CopyRows};
 pub use alluvium_sql::error::{ErrorKind, Location, SqlError, SqlState};
 pub use alluvium_sql::parser::foreign::is_copy_to_file;
+pub use alluvium_sql::parser::literal::Literal;
 pub use alluvium_sql::parser::parameters::{PARAMETERS_MAX, Parameter};
 pub use alluvium_sql::parser::starts_query;
 pub use alluvium_sql::parser::tag::CommandTag;

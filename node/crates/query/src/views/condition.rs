@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::check_expression;
+use alluvium_sql::parser::literal::Literal;
 use alluvium_views::fold::Evaluate;
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::DFSchema;
@@ -19,11 +20,17 @@ const CONDITION_BYTES_MAX: usize = 64 << 10;
 
 impl ViewCompiler {
     /// Compiles a SQL condition, such as `total > 10 AND carrier = 'UA'`, over these columns.
+    /// `parameters` are the values of `$1`, `$2`, ….
     ///
     /// # Errors
     /// Fails if the condition does not parse, references an unknown name or depends on more than
     /// one row.
-    pub fn condition(&self, columns: &SchemaRef, sql: &str) -> Result<Arc<dyn Evaluate>, SqlError> {
+    pub fn condition(
+        &self,
+        columns: &SchemaRef,
+        sql: &str,
+        parameters: &[Literal],
+    ) -> Result<Arc<dyn Evaluate>, SqlError> {
         if CONDITION_BYTES_MAX < sql.len() {
             let bytes = sql.len();
             return Err(SqlError::invalid(format!(
@@ -33,7 +40,7 @@ impl ViewCompiler {
         check_expression(sql)?;
         let schema = DFSchema::try_from(SchemaRef::clone(columns))?;
         let state = alluvium_dialect::condition_state(self.base())?;
-        let condition = alluvium_dialect::condition(&state, sql, &schema)?;
+        let condition = alluvium_dialect::condition(&state, sql, parameters, &schema)?;
         validation::no_subqueries([&condition])?;
         validation::deterministic_expression(&condition)?;
         let found = condition.get_type(&schema)?;

@@ -140,7 +140,7 @@ impl Query for QueryService {
         let reader = self.reader.clone();
         let (node, view) = (self.node.clone(), requested.view.clone());
         self.node.query_runtime.spawn(async move {
-            view::subscribe_filtered(reader.as_ref(), &requested, filter, parts).await;
+            view::subscribe_filtered(reader.as_ref(), &requested, &[], filter, parts).await;
         });
         let responses = ReceiverStream::new(responses).flat_map(|message| {
             let responses: Vec<_> = match message {

@@ -51,6 +51,9 @@ pub struct ChangesQuery {
     /// A SQL condition over the view's columns.
     #[serde(default, rename = "where")]
     condition: String,
+    /// A JSON array with the values of `$1`, `$2`, … in the condition.
+    #[serde(default)]
+    parameters: String,
     /// `now`, `snapshot`, or a frontier with the generation of the view that reported it:
     /// `rides=0:41230,1:41199@17`.
     #[serde(default)]
@@ -69,6 +72,7 @@ pub async fn changes(
     let VisibleRows { allowed, filter } =
         visible.map_err(|error| Failure::of_run("", &error.into()))?;
     let from = begin(&request.from)?;
+    let parameters = super::parameters::parse(&request.parameters)?;
     if node.views.get(&view).is_none() {
         // The view may just have been created through another node.
         let caught_up = node.statements.engine(&requester.caller).host().catch_up().await;
@@ -79,8 +83,9 @@ pub async fn changes(
     let (parts, mut received) = mpsc::channel(PARTS_BUFFERED);
     let reader = node.view_reader.clone();
     let keys = keys(reader.as_ref(), &name).map_err(|error| Failure::of_view(&condition, error))?;
-    node.query_runtime
-        .spawn(async move { subscribe_filtered(reader.as_ref(), &request, filter, parts).await });
+    node.query_runtime.spawn(async move {
+        subscribe_filtered(reader.as_ref(), &request, &parameters, filter, parts).await
+    });
     let begun = match received.recv().await {
         Some(Ok(part)) => event(Ok(part), &keys, &condition),
         Some(Err(error)) => return Err(Failure::of_view(&condition, error)),

@@ -15,6 +15,7 @@ mod failure;
 mod ipc;
 mod origin;
 mod otlp;
+mod parameters;
 mod reading;
 mod sql;
 mod stream_events;

@@ -34,6 +34,9 @@ pub struct EventsQuery {
     /// A SQL condition over the stream's columns.
     #[serde(default, rename = "where")]
     condition: String,
+    /// A JSON array with the values of `$1`, `$2`, … in the condition.
+    #[serde(default)]
+    parameters: String,
     /// `now`, `start`, a time or a frontier.
     #[serde(default)]
     from: String,
@@ -45,7 +48,7 @@ pub async fn subscribe(
     State(state): State<Arc<ServerState>>,
     Extension(requester): Extension<ClientContext>,
     Path(name): Path<String>,
-    Query(EventsQuery { condition, from, consumer }): Query<EventsQuery>,
+    Query(EventsQuery { condition, parameters, from, consumer }): Query<EventsQuery>,
     headers: HeaderMap,
 ) -> Result<Response, Failure> {
     let node = super::node(&state)?;
@@ -55,11 +58,14 @@ pub async fn subscribe(
         let text = format!("there is no stream \"{name}\"; views and tables are under /v1/views");
         return Err(Failure::new(StatusCode::NOT_FOUND, "42P01", text));
     };
+    let parameters = super::parameters::parse(&parameters)?;
     let resumed = headers.get("last-event-id").and_then(|id| id.to_str().ok());
     let consumer = consumer.filter(|_| resumed.is_none());
     let request = StreamRequest { condition, from: position(resumed.unwrap_or(&from))?, consumer };
     let Subscription { schema, messages } =
-        subscription::subscribe(node, &requester, served, request).await.map_err(failed)?;
+        subscription::subscribe_with(node, &requester, served, request, &parameters)
+            .await
+            .map_err(failed)?;
     let columns = json!({ "columns": Vec::from_iter(schema.fields().iter().map(|it| column(it))) });
     let first = Event::default().event("columns").data(columns.to_string());
     let rest = ReceiverStream::new(messages).map(move |message| {

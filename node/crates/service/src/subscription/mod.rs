@@ -30,7 +30,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Frontier;
 use alluvium_dataflow::routing::Key;
 use alluvium_formats::rows::own_bytes;
-use alluvium_query::{ErrorKind, SqlError};
+use alluvium_query::{ErrorKind, Literal, SqlError};
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_views::fold::Evaluate;
 use arrow::array::RecordBatch;
@@ -46,8 +46,8 @@ use self::reader::{PartitionReader, Read, event_schema};
 use crate::client::ClientContext;
 use crate::node::Node;
 use crate::read::cut;
-use crate::view::ViewReader;
 use crate::view::groups::{keep, mask};
+use crate::view::optional_condition;
 
 pub use self::position::Position;
 
@@ -187,11 +187,25 @@ pub async fn subscribe(
     served: Arc<ServedStream>,
     request: StreamRequest,
 ) -> Result<Subscription, SqlError> {
+    subscribe_with(node, by, served, request, &[]).await
+}
+
+/// Like [`subscribe`], with the values of `$1`, `$2`, … in the condition.
+///
+/// # Errors
+/// See [`subscribe`].
+pub async fn subscribe_with(
+    node: &Arc<Node>,
+    by: &ClientContext,
+    served: Arc<ServedStream>,
+    request: StreamRequest,
+    parameters: &[Literal],
+) -> Result<Subscription, SqlError> {
     let (stream, id) = (served.stream.definition.name.clone(), served.stream.id);
     node.allowed(by, Privilege::Select, &stream).await?;
-    let (schema, condition) = (event_schema(&served), request.condition.trim());
-    let compile = || node.view_reader.condition(&schema, condition);
-    let condition = (!condition.is_empty()).then(compile).transpose()?;
+    let schema = event_schema(&served);
+    let condition =
+        optional_condition(node.view_reader.as_ref(), &schema, &request.condition, parameters)?;
     let key = condition.as_deref().and_then(|condition| Key::of(condition, &schema, Some));
     let frontier = Box::pin(start(node, &by.caller, &served, &request)).await?;
     let reader = |(number, _)| PartitionReader::new(node, by, &served, number);

@@ -30,5 +30,6 @@ pub use self::changes::{Begin, CHANGE, CHUNK_BYTES, Parts, Subscribe, Subscripti
 pub use self::groups::{Finish, KeyError, RawKeys, ReadKeys, ViewGroups};
 pub use self::lookup::{Lookup, LookupResult, lookup};
 pub use self::policy::VisibleRows;
+pub(crate) use self::reader::optional_condition;
 pub use self::reader::{GroupsChanged, GroupsRead, ViewAccessError, ViewReader, Wait};
 pub use self::subscribe::{subscribe, subscribe_filtered};

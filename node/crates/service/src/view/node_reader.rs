@@ -11,7 +11,7 @@ use alluvium_dataflow::routing::Key;
 use alluvium_query::host::{Freshness, HostError};
 use alluvium_query::read_memory::ReadMemory;
 use alluvium_query::views::ViewCompiler;
-use alluvium_query::{Engine, SqlError, StoredRows};
+use alluvium_query::{Engine, Literal, SqlError, StoredRows};
 use alluvium_runtime::error::ReadError;
 use alluvium_runtime::ingest::streams::{ServedStream, Streams};
 use alluvium_runtime::view::{ServedView, Views};
@@ -406,8 +406,13 @@ impl ViewReader for NodeViewReader {
         self.shared_feeds.join(source, key, present, start).await
     }
 
-    fn condition(&self, columns: &SchemaRef, sql: &str) -> Result<Arc<dyn Evaluate>, SqlError> {
-        self.compiler.condition(columns, sql)
+    fn condition(
+        &self,
+        columns: &SchemaRef,
+        sql: &str,
+        parameters: &[Literal],
+    ) -> Result<Arc<dyn Evaluate>, SqlError> {
+        self.compiler.condition(columns, sql, parameters)
     }
 }
 

@@ -9,7 +9,7 @@ use alluvium_core::ids::PartitionNumber;
 use alluvium_core::stream::Frontier;
 use alluvium_dataflow::routing::Key;
 use alluvium_query::host::{Freshness, HostError};
-use alluvium_query::{Engine, SqlError, StoredRows};
+use alluvium_query::{Engine, Literal, SqlError, StoredRows};
 use alluvium_views::fold::Groups;
 use alluvium_views::fold::{Evaluate, EvaluateError, Keys};
 use arrow::array::RecordBatch;
@@ -57,8 +57,27 @@ pub trait ViewReader: Send + Sync + Debug + 'static {
         None
     }
 
-    /// Compiles a SQL predicate over `columns`.
-    fn condition(&self, columns: &SchemaRef, sql: &str) -> Result<Arc<dyn Evaluate>, SqlError>;
+    /// Compiles a SQL predicate over `columns`, with values for its parameters.
+    fn condition(
+        &self,
+        columns: &SchemaRef,
+        sql: &str,
+        parameters: &[Literal],
+    ) -> Result<Arc<dyn Evaluate>, SqlError>;
+}
+
+/// Compiles the condition of a subscription, unless it is empty.
+pub(crate) fn optional_condition(
+    reader: &dyn ViewReader,
+    columns: &SchemaRef,
+    sql: &str,
+    parameters: &[Literal],
+) -> Result<Option<Arc<dyn Evaluate>>, SqlError> {
+    match sql.trim() {
+        "" if parameters.is_empty() => Ok(None),
+        "" => Err(SqlError::invalid("parameters were given, but no condition that uses them")),
+        sql => reader.condition(columns, sql, parameters).map(Some),
+    }
 }
 
 /// The freshness that a read waits for.

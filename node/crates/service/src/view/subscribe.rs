@@ -18,7 +18,7 @@ use alluvium_dataflow::routing::Key;
 use arrow::datatypes::SchemaRef;
 
 use alluvium_query::host::Freshness;
-use alluvium_query::{RowFilter, SqlError, SubscriptionFilter};
+use alluvium_query::{Literal, RowFilter, SqlError, SubscriptionFilter};
 use alluvium_views::fold::{Evaluate, EvaluateError, Keys};
 use arrow::array::RecordBatch;
 
@@ -26,7 +26,9 @@ use super::changes::{Begin, Disconnected, Parts, REMOVE, Sender, Subscribe, UPSE
 use super::finality::Finality;
 use super::groups::{ViewGroups, keep, mask};
 use super::policy::{GroupPolicy, outdated};
-use super::reader::{GroupsChanged, GroupsRead, ViewAccessError, ViewReader, Wait};
+use super::reader::{
+    GroupsChanged, GroupsRead, ViewAccessError, ViewReader, Wait, optional_condition,
+};
 use super::shared_feeds::{KeyedReader, Next};
 use super::{keyed_groups, stored_changes};
 
@@ -50,17 +52,19 @@ struct Subscription {
 /// Streams a view's changes until the subscriber disconnects or the view is dropped or replaced. A
 /// [`ViewAccessError`] is sent to `parts` as the last message.
 pub async fn subscribe(reader: &dyn ViewReader, request: &Subscribe, parts: Parts) {
-    subscribe_filtered(reader, request, None, parts).await;
+    subscribe_filtered(reader, request, &[], None, parts).await;
 }
 
 /// Like [`subscribe`], for the rows that pass the filter of a subscriber's row policies.
+/// `parameters` are the values of `$1`, `$2`, … in the condition.
 pub async fn subscribe_filtered(
     reader: &dyn ViewReader,
     request: &Subscribe,
+    parameters: &[Literal],
     filter: Option<Arc<RowFilter>>,
     parts: Parts,
 ) {
-    let done = follow_while_allowed(reader, request, filter, &parts);
+    let done = follow_while_allowed(reader, request, parameters, filter, &parts);
     if let Err(error) = done.await {
         // The send fails only if the subscriber is gone.
         let _ = parts.send(Err(error)).await;
@@ -71,13 +75,14 @@ pub async fn subscribe_filtered(
 async fn follow_while_allowed(
     reader: &dyn ViewReader,
     request: &Subscribe,
+    parameters: &[Literal],
     filter: Option<Arc<RowFilter>>,
     parts: &Parts,
 ) -> Result<(), ViewAccessError> {
-    let Some(filter) = filter else { return begin(reader, request, None, parts).await };
+    let Some(filter) = filter else { return begin(reader, request, parameters, None, parts).await };
     let filter = Arc::new(SubscriptionFilter::start(filter).await?);
     if !filter.has_subqueries() {
-        return begin(reader, request, Some(filter), parts).await;
+        return begin(reader, request, parameters, Some(filter), parts).await;
     }
     // Nothing tells which rows the subqueries had at that frontier.
     if let Begin::Frontier { .. } = request.from {
@@ -89,7 +94,7 @@ async fn follow_while_allowed(
         return Err(SqlError::out_of_range(reason).into());
     }
     tokio::select! {
-        outcome = begin(reader, request, Some(Arc::clone(&filter)), parts) => outcome,
+        outcome = begin(reader, request, parameters, Some(Arc::clone(&filter)), parts) => outcome,
         error = outdated(&filter) => Err(error.into()),
     }
 }
@@ -97,13 +102,12 @@ async fn follow_while_allowed(
 async fn begin(
     reader: &dyn ViewReader,
     request: &Subscribe,
+    parameters: &[Literal],
     filter: Option<Arc<SubscriptionFilter>>,
     parts: &Parts,
 ) -> Result<(), ViewAccessError> {
-    let condition = |columns: &SchemaRef| match request.condition.trim() {
-        "" => Ok(None),
-        sql => reader.condition(columns, sql).map(Some),
-    };
+    let condition =
+        |columns: &SchemaRef| optional_condition(reader, columns, &request.condition, parameters);
     if let Some((engine, rows)) = reader.stored(&request.view)? {
         let condition = condition(&rows.schema)?;
         return stored_changes::follow((engine, &rows), request, filter, condition, parts).await;

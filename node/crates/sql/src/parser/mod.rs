@@ -15,6 +15,7 @@ pub mod foreign;
 pub mod index;
 pub mod input_options;
 pub(crate) mod like_escape;
+pub mod literal;
 mod locking;
 pub mod name;
 mod operators;

@@ -313,7 +313,12 @@ impl ViewReader for FakeReader {
         })
     }
 
-    fn condition(&self, columns: &SchemaRef, sql: &str) -> Result<Arc<dyn Evaluate>, SqlError> {
-        self.compiler.condition(columns, sql)
+    fn condition(
+        &self,
+        columns: &SchemaRef,
+        sql: &str,
+        parameters: &[alluvium_query::Literal],
+    ) -> Result<Arc<dyn Evaluate>, SqlError> {
+        self.compiler.condition(columns, sql, parameters)
     }
 }

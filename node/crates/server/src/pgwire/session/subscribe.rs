@@ -106,7 +106,7 @@ async fn of_view(
     let reader = node.view_reader.clone();
     let (parts, mut messages) = mpsc::channel(1);
     node.query_runtime.spawn(async move {
-        view::subscribe_filtered(reader.as_ref(), &request, filter, parts).await
+        view::subscribe_filtered(reader.as_ref(), &request, &[], filter, parts).await
     });
     let SubscriptionMessage::Schema(columns) = next(&mut messages).await? else {
         return Err(internal("the subscription began without its columns").into());
