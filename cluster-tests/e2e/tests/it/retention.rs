@@ -47,6 +47,11 @@ async fn a_fold_gains_a_measure() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_dataflow_gains_a_measure() -> Result<()> {
+    run(&["unittest", "retention.test_dataflow_measures"]).await
+}
+
+#[tokio::test]
 async fn windows_whose_events_are_gone_are_history() -> Result<()> {
     run(&["unittest", "retention.test_windows"]).await
 }

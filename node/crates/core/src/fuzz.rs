@@ -110,6 +110,7 @@ fn meta_commands() -> Vec<MetaCommand> {
     let locality = vec![("zone".into(), "a".into())];
     let create =
         MetaCommand::CreateStream { definition: stream(), if_not_exists: true, created_at: at };
+    let heir = dataflow_heir(view.clone());
     let voters = vec![NodeId(1)];
     let orders = BTreeSet::from([Object::Table("orders".into())]);
     [
@@ -128,6 +129,7 @@ fn meta_commands() -> Vec<MetaCommand> {
         erasure(),
         store_plan(),
         dataflow_erasure(),
+        heir,
         MetaCommand::CreateStream { definition: table(), if_not_exists: false, created_at: at },
         MetaCommand::IndexView { name: "totals".into(), change: IndexChange::Create(index()) },
         MetaCommand::RebuildView { name: "totals".into(), created_at: at },
@@ -218,6 +220,20 @@ fn store_plan() -> MetaCommand {
     let plan = crate::view::StoredPlan { number: 1, bytes: vec![1, 2].into() };
     let inputs = Default::default();
     MetaCommand::StorePlan(crate::meta::StorePlan { view: ViewId(1), inputs, plan })
+}
+
+/// Returns the replacement of a dataflow that inherits its state.
+fn dataflow_heir(definition: crate::view::ViewDefinition) -> MetaCommand {
+    let MetaCommand::StorePlan(plan) = store_plan() else { unreachable!("it stores a plan") };
+    let lineage = Lineage {
+        predecessor: ViewId(1),
+        edit: Edit::Measures(vec![Some(0), None]),
+        counts_deleted: false,
+        late_measures: [(1, Time(2))].into(),
+    };
+    let starts = [(StreamId(1), Frontier([(PartitionNumber(0), Offset(7))].into()))].into();
+    let heir = crate::meta::DataflowHeir { lineage, definition, created_at: Time(1), starts, plan };
+    MetaCommand::Inherit(Box::new(Inheritance::ReplaceDataflow(heir)))
 }
 
 /// Returns a command with both edits of a view's state.

@@ -1,4 +1,4 @@
-//! The origin of a fold's generation that inherits the state of the one before it (ADR 0022).
+//! The origin of a generation that inherits the state of the one before it (ADRs 0022 and 0024).
 //!
 //! Layout, in the notation of [`crate::codec`]:
 //!
@@ -38,7 +38,7 @@ pub struct Lineage {
     pub late_measures: BTreeMap<u16, Time>,
 }
 
-/// A change of a fold's state.
+/// A change of a view's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Edit {
     /// Follows a `DELETE` on the stream.

@@ -164,7 +164,7 @@ pub struct View {
     pub definition: ViewDefinition,
     /// The creation time of this generation.
     pub created_at: Time,
-    /// The origin of a fold's state, unless that was built from the events alone.
+    /// The origin of its state, unless that was built from the events alone.
     pub lineage: Option<Arc<Lineage>>,
     /// The plan that a dataflow runs for as long as it fits the view's inputs.
     pub plan: Option<StoredPlan>,

@@ -115,7 +115,9 @@ impl Stepper<'_> {
                     None => Ranges::next(&mut progress, pins.clone(), size.events_max)?,
                 };
                 let has_closed = self.move_closed_time(&mut progress, next.count);
-                let is_idle = next.count == 0 && !has_closed && settled == progress.settled;
+                let has_inherited = self.finish_inheriting(&mut progress, next.count)?;
+                let has_moved = has_closed || has_inherited || settled != progress.settled;
+                let is_idle = next.count == 0 && !has_moved;
                 if is_idle && self.time <= progress.time && !progress.usage.is_empty() {
                     state.status().held_by = self.plan.slowest_partition(&progress);
                     state.reached(progress);
@@ -272,7 +274,9 @@ impl Stepper<'_> {
                 events.push(RecordBatch::new_empty(Arc::clone(&node.schema)));
                 continue;
             }
-            let Some(batches) = self.read(scan, &ranges.pins, bytes_left).await? else {
+            let unread = self.beyond_inherited(index, &ranges.pins, progress);
+            let pins = unread.as_ref().unwrap_or(&ranges.pins);
+            let Some(batches) = self.read(scan, pins, bytes_left).await? else {
                 return Ok(None);
             };
             let conformed = |batch: RecordBatch| {

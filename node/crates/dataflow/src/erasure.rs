@@ -78,7 +78,9 @@ impl Stepper<'_> {
             if is_ahead || progress.usage.is_empty() {
                 progress.erased = erasures.newest;
             }
-            if progress.erased < erasures.forgotten {
+            // An heir that is still catching up has no single position from which to erase.
+            let is_too_early = progress.inherited.is_some() && progress.erased < erasures.newest;
+            if progress.erased < erasures.forgotten || is_too_early {
                 state.close();
                 return Err(changed(self.view));
             }

@@ -96,6 +96,12 @@ impl Stepper<'_> {
             return self.open(state).await;
         }
 
+        // Otherwise the state of the generation before it.
+        if let Some(predecessor) = self.predecessor() {
+            state = self.inherit(state, &predecessor).await?;
+            return self.open(state).await;
+        }
+
         // Otherwise the state of another node.
         let (state, import) = self.import(state, &pins).await?;
         let Import::Refused(refusals) = import else { return self.open(state).await };

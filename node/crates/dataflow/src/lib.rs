@@ -22,7 +22,7 @@
 //!    [`request`], `leases` serves it, and [`relay`] merges their changes. A node that is still
 //!    building a whole copy reads another node's in the same way.
 //! 5. A view over a stream with a retention has a `history`, and its copies `transfer` their
-//!    state. They follow a `DELETE` by an `erasure`.
+//!    state. They follow a `DELETE` by an `erasure`, and a replacement can be their [`heir`].
 //! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
 //!    silent partitions.
 //!
@@ -43,6 +43,7 @@ pub mod copies;
 mod erasure;
 pub mod feed;
 pub mod fork;
+pub mod heir;
 mod history;
 pub mod host;
 mod hot;

@@ -17,7 +17,7 @@ use crate::host::DataflowHost;
 use crate::pins::{Freshness, PartitionPin};
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
-use crate::request::{Frontiers, includes};
+use crate::request::{Frontiers, includes, merge};
 
 /// The longest wait of [`Maintainer::catch_up`] for a cut. It outlasts a failover.
 const CUT_WAIT_MAX: Duration = Duration::from_secs(6);
@@ -112,10 +112,14 @@ impl Maintainer<'_> {
             return Err(changed(view));
         }
         let stepper = self.stepper(view, plan)?;
-        let (mut state, progress) = match stepper.history()? {
+        let (mut state, mut progress) = match stepper.history()? {
             Some(_) => stepper.open_with_history(state).boxed().await?,
             None => stepper.open(state).await?,
         };
+        // An heir cannot stop before the frontiers of its predecessor.
+        if let Some(inherited) = &progress.inherited {
+            merge(&mut progress.frontiers, &inherited.frontiers);
+        }
         // An erasure changes the rows although the frontiers stay, so the copy must advance again.
         state.is_readable &= self.has_erased(view, &progress);
         if !is_open {

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::ids::PartitionNumber;
+use alluvium_core::meta::holds::Positions;
 use alluvium_core::stream::Stream;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
-    Graph, Index, Operator, Output, Progress, SortKey, StorageError, Stored,
+    Graph, Index, Kept, Operator, Output, Progress, SortKey, StorageError, Stored,
 };
 
 use crate::bound::StateBound;
@@ -43,6 +44,8 @@ pub struct DataflowPlan {
     pub shard: u32,
     /// The plans of the other shards, if this is shard 0 of a view with shards.
     pub others: Option<Vec<Arc<DataflowPlan>>>,
+    /// What it has from the plan of the generation before it, if it has inherited state.
+    pub heritage: Option<Heritage>,
 }
 
 impl Note {
@@ -55,6 +58,17 @@ impl Note {
     pub fn costly(operator: impl ToString, why: &'static str) -> Note {
         Note { is_costly: true, ..Note::new(operator, why) }
     }
+}
+
+/// What a plan has from that of the generation before it.
+#[derive(Clone, Debug)]
+pub struct Heritage {
+    /// The operators that keep their state.
+    pub kept: Kept,
+    /// The number of leading scans that belong to those.
+    pub scans: usize,
+    /// The first events that the other scans read.
+    pub starts: Positions,
 }
 
 impl DataflowPlan {

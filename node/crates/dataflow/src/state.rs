@@ -172,7 +172,7 @@ impl State {
         Ok(result)
     }
 
-    fn write(
+    pub(super) fn write(
         &self,
         plan: &DataflowPlan,
         writes: &Writes,
@@ -195,7 +195,9 @@ impl State {
         limits: &Limits,
         dataflows: &Dataflows,
     ) -> Result<(), StepError> {
-        let is_first = progress.usage.is_empty();
+        let was_inheriting = self.progress.as_ref().is_some_and(|it| it.inherited.is_some());
+        let is_first =
+            progress.usage.is_empty() || (was_inheriting && progress.inherited.is_none());
         let mut loan = if self.is_fork() { None } else { dataflows.caches.lend(&mut self.cache) };
         let Stepped { mut writes, changes, emitted } = match &mut loan {
             Some(loan) => {

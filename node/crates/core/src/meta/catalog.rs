@@ -436,6 +436,9 @@ impl Meta {
     }
 
     fn switch_view(&mut self, name: String, id: ViewId) -> MetaOutcome {
+        if self.awaits_copies(id) {
+            return MetaOutcome::NothingToDo;
+        }
         let outcome = self.views.switch(name, id);
         // A statement may just have found that the former generation can be built again.
         if matches!(outcome, MetaOutcome::ViewSwitched { .. }) && self.holds.lost(id).is_some() {

@@ -209,10 +209,12 @@ impl Meta {
             return None;
         }
 
-        // A stream that is new to the view begins at its first event that is not released.
+        // A stream that is new to the view begins at its first event that is not released. An heir
+        // includes the same events as its predecessor.
+        let inherited = self.history_to_inherit(view.id);
         let mut origins = BTreeMap::new();
         for stream in &streams {
-            let own = known.and_then(|known| known.origins.get(&stream.id));
+            let own = known.or(inherited).and_then(|known| known.origins.get(&stream.id));
             let released = self.holds.streams.get(&stream.id).map(|held| &held.released);
             origins.insert(stream.id, own.or(released).cloned().unwrap_or_default());
         }
@@ -226,7 +228,8 @@ impl Meta {
         // Neither the switch to a replacement nor the commit of a deletion can be refused.
         let ids = Vec::from_iter(streams.iter().map(|stream| stream.id));
         let awaits_rebuild = inputs.views.iter().any(|entry| entry.next.is_some())
-            || !self.deletions.pending_in(&ids).is_empty();
+            || !self.deletions.pending_in(&ids).is_empty()
+            || inherited.is_some();
 
         let tables = tables.iter().map(|table| table.id).collect();
         let holders = self.holders_of(view);

@@ -60,7 +60,8 @@ pub struct History {
     pub tables: BTreeSet<StreamId>,
     /// The version of its inputs.
     pub version: InputVersion,
-    /// True while a replacement or a deletion below it is under way, which will build it again.
+    /// True while a replacement or a deletion below it is under way, which will build it again, and
+    /// while it is an heir whose copies are being derived.
     pub awaits_rebuild: bool,
     /// The copies that live members maintain.
     pub holders: BTreeSet<CopyId>,

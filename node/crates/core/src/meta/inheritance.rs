@@ -10,6 +10,7 @@
 //!                                                  or: 2 u8 | alter stream, as in kind 37
 //!          2 u8, replace | lineage | created_at i64 | view definition
 //!          3 u8, erase   | command, as in `super::erasures` | as after the kind of a delete
+//!          4 u8, replace a dataflow | as in `super::dataflow_heirs`
 //! state:   list of (view id u64 | lineage)
 //! ```
 
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use super::erasures::{Erasure, decode_erasures, encode_erasures};
 use super::view_codec::{decode_view_definition, encode_view_definition};
 use super::views::{CreateView, Views};
-use super::{AlterStream, Meta, MetaOutcome};
+use super::{AlterStream, DataflowHeir, Meta, MetaOutcome};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::ViewId;
 use crate::lineage::{Lineage, check_ascending};
@@ -29,6 +30,7 @@ use crate::view::{View, ViewDefinition, ViewEntry};
 const KIND_DELETE: u8 = 1;
 const KIND_REPLACE: u8 = 2;
 const KIND_ERASE: u8 = 3;
+const KIND_REPLACE_DATAFLOW: u8 = 4;
 
 const NO_ALTER: u8 = 0;
 const ALTER: u8 = 1;
@@ -36,7 +38,7 @@ const ALTER_WITH_FORMER: u8 = 2;
 
 const LINEAGE_BYTES_MIN: usize = 18;
 
-/// A change after which some folds keep their history.
+/// A change after which some views keep their history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Inheritance {
     /// Replaces folds at once, as part of a `DELETE`. The stream's other views start over.
@@ -64,6 +66,8 @@ pub enum Inheritance {
         /// The change that records the deleted events, even if there are none.
         alter: AlterStream,
     },
+    /// Begins to build the replacement of a dataflow.
+    ReplaceDataflow(DataflowHeir),
 }
 
 impl Inheritance {
@@ -83,6 +87,10 @@ impl Inheritance {
                 heir.encode(writer);
                 writer.i64(created_at.0);
                 encode_view_definition(writer, definition);
+            }
+            Inheritance::ReplaceDataflow(heir) => {
+                writer.u8(KIND_REPLACE_DATAFLOW);
+                heir.encode(writer);
             }
         }
     }
@@ -107,6 +115,7 @@ impl Inheritance {
                 let definition = decode_view_definition(reader)?;
                 Ok(Inheritance::Replace { heir, definition, created_at })
             }
+            KIND_REPLACE_DATAFLOW => DataflowHeir::decode(reader).map(Inheritance::ReplaceDataflow),
             found => Err(Malformed::Unknown { what: "inheritance", found: found.into(), at }),
         }
     }
@@ -141,7 +150,11 @@ impl Meta {
     pub(super) fn inherit(&mut self, change: Inheritance) -> MetaOutcome {
         match change {
             Inheritance::Delete { heirs, alter } => self.delete_with_heirs(heirs, alter.as_ref()),
-            Inheritance::Erase { erasures, heirs, alter } => self.erase(erasures, heirs, &alter),
+            Inheritance::Erase { erasures, heirs, alter } => {
+                let refusal = self.refuse_erasure_of_predecessor(&erasures);
+                refusal.unwrap_or_else(|| self.erase(erasures, heirs, &alter))
+            }
+            Inheritance::ReplaceDataflow(heir) => self.replace_dataflow(heir),
             Inheritance::Replace { heir, definition, created_at } => {
                 self.replace_with_heir(heir, definition, created_at)
             }
@@ -243,7 +256,7 @@ fn changed() -> MetaOutcome {
 }
 
 impl Views {
-    fn set_lineage(&mut self, id: ViewId, lineage: Lineage) {
+    pub(super) fn set_lineage(&mut self, id: ViewId, lineage: Lineage) {
         let lineage = Arc::new(lineage);
         self.change_each(|view| view.id == id, |view| view.lineage = Some(Arc::clone(&lineage)));
     }

@@ -30,7 +30,7 @@
 //! | modules | subject |
 //! |---|---|
 //! | [`command`], `alter`, `rename`, `revision`, `admission`, [`outcome`] | log entries, their validation and their results |
-//! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, `stored_plans`, `foreign`, `tier`, [`holds`], `histories`, [`members`], [`access`] | the state and its transitions |
+//! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, `stored_plans`, `dataflow_heirs`, `foreign`, `tier`, [`holds`], `histories`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
@@ -42,6 +42,7 @@ mod alter;
 pub mod catalog;
 mod checkpoint;
 pub mod command;
+mod dataflow_heirs;
 pub mod definition;
 mod deletions;
 mod dropped;
@@ -76,6 +77,7 @@ pub use admission::NotAdmitted;
 pub use alter::AlterStream;
 pub use catalog::{ANONYMOUS_PRODUCERS_MAX, Meta, SchemaCatalog};
 pub use command::MetaCommand;
+pub use dataflow_heirs::DataflowHeir;
 pub use deletions::{Deletion, DeletionStep, Deletions};
 pub use dropped::DroppedStream;
 pub use foreign::{FOREIGN_OBJECTS_MAX, ForeignChange, ForeignCommand, ForeignRefusal};

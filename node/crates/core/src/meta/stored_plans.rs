@@ -83,7 +83,7 @@ impl Meta {
 }
 
 impl Views {
-    fn set_plan(&mut self, id: ViewId, plan: &StoredPlan) {
+    pub(super) fn set_plan(&mut self, id: ViewId, plan: &StoredPlan) {
         self.change_each(|view| view.id == id, |view| view.plan = Some(plan.clone()));
     }
 

@@ -3,21 +3,22 @@
 use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, Index, NodeId, Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::lineage::{Edit, Lineage};
 use alluvium_core::meta::erasures::Erasure;
 use alluvium_core::meta::holds::{
     CopyId, FlushedCopy, HoldChange, InputVersion, OwnedPartition, OwnerStep, Positions,
 };
 use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::meta::{
-    Addresses, AlterStream, DeletionStep, Inheritance, MemberState, Meta, MetaCommand, MetaOutcome,
-    Revision,
+    Addresses, AlterStream, DataflowHeir, DeletionStep, Inheritance, MemberState, Meta,
+    MetaCommand, MetaOutcome, Revision, StorePlan,
 };
 use alluvium_core::partition::{Command, Partition};
 use alluvium_core::replica::Machine;
 use alluvium_core::schema::{Column, ColumnType, DeletedEvents, SchemaChange, StreamSchema};
 use alluvium_core::stream::{Frontier, StreamDefinition, Survive};
 use alluvium_core::time::Time;
-use alluvium_core::view::{Dialect, Sharding, ViewDefinition, ViewOptions};
+use alluvium_core::view::{Dialect, Sharding, StoredPlan, ViewDefinition, ViewOptions};
 
 use super::{deletions, hex};
 
@@ -369,6 +370,54 @@ fn an_erasure_is_kept_until_every_holder_has_flushed_it() {
     assert!(!releases(&mut meta, 30));
     flush(&mut meta, 30, |_| true);
     assert!(hex(&meta.checkpoint()).ends_with(&bytes("07l 07l 01w 01l 01w 00w")));
+}
+
+#[test]
+fn an_heir_has_the_history_and_is_switched_once_every_holder_has_flushed_it() {
+    let mut meta = cluster();
+    let view = create_confirmed(&mut meta, "s", dataflow());
+    flush(&mut meta, 30, |_| true);
+    assert!(releases(&mut meta, 20));
+    let definition = meta.view("v").unwrap().current.definition.clone();
+    let version = InputVersion::default();
+    let replace = |start: u64| {
+        let lineage = Lineage {
+            predecessor: view,
+            edit: Edit::Measures(vec![None]),
+            counts_deleted: false,
+            late_measures: [].into(),
+        };
+        let plan = StoredPlan { number: 1, bytes: vec![7].into() };
+        let heir = DataflowHeir {
+            lineage,
+            definition: definition.clone(),
+            created_at: Time(9),
+            starts: at(start),
+            plan: StorePlan { view, inputs: version, plan },
+        };
+        MetaCommand::Inherit(Box::new(Inheritance::ReplaceDataflow(heir)))
+    };
+    let bytes = |text: &str| text.replace('l', "00000000w").replace('w', "000000").replace(' ', "");
+    let encoded = hex(&replace(20).encode());
+    assert!(encoded.starts_with(&bytes("01 34 04 01l 00 00w 02 01w 00 09l")));
+    assert!(encoded.ends_with(&bytes("01w 01l 01w 00w 14l 01l 00l 00l 01w 01w 07")));
+
+    // The new aggregates cannot begin at an event that was released.
+    assert_eq!(apply(&mut meta, &replace(19)), MetaOutcome::GuardOutdated);
+    apply(&mut meta, &replace(20));
+    let heir = meta.view("v").unwrap().next.as_ref().unwrap().id;
+    assert_eq!(meta.holds().lost(heir), Some((STREAM, 10)));
+
+    let switch = MetaCommand::SwitchView { name: "v".into(), id: heir };
+    for id in meta.holds().history(heir).unwrap().holders.clone() {
+        assert_eq!(apply(&mut meta, &switch), MetaOutcome::NothingToDo);
+        let copy = FlushedCopy { view: heir, id, version, positions: at(30) };
+        apply(&mut meta, &MetaCommand::Holds(HoldChange::Flushed(vec![copy])));
+        assert!(!releases(&mut meta, 30));
+    }
+    apply(&mut meta, &switch);
+    assert_eq!(current(&meta), heir);
+    assert!(releases(&mut meta, 30));
 }
 
 #[test]

@@ -88,7 +88,10 @@ pub(crate) async fn table(
         }
         "producers" => producers(&filtered(host.producers().await?, |row| sees(&row.stream))),
         "segments" => segments(&filtered(host.segments().await?, |row| sees(&row.stream))),
-        "views" => views(&filtered(host.view_rows().await?, |row| sees(&row.view))),
+        "views" => {
+            let rows = filtered(host.view_rows().await?, |row| sees(&row.view));
+            views(&rows, &host.views())
+        }
         // These rows contain event data, which row policies may hide.
         "quarantine" => {
             let rows = host.quarantine_rows().await?;
@@ -130,7 +133,7 @@ pub(crate) fn empty_table(name: &str) -> Result<RecordBatch, SqlError> {
         "moves" => moves(&[]),
         "producers" => producers(&[]),
         "segments" => segments(&[]),
-        "views" => views(&[]),
+        "views" => views(&[], &ViewCatalog::default()),
         "quarantine" => quarantine(&[]),
         "queries" => queries(&[]),
         "transactions" => transaction_table::table(&[]),
@@ -338,7 +341,19 @@ fn segments(rows: &[SegmentRow]) -> Result<RecordBatch, SqlError> {
         .build()
 }
 
-fn view_notice(row: &ViewRow) -> Option<String> {
+/// Says from when the aggregates count that were added to a generation later, if it has any.
+fn late_measures_notice(row: &ViewRow, views: &ViewCatalog) -> Option<String> {
+    let entry = views.get(&row.view)?;
+    let view = entry.next.iter().chain([&entry.current]).find(|view| view.id.0 == row.id)?;
+    let since = view.lineage.as_ref()?.late_measures.values().max()?;
+    let since = chrono::DateTime::from_timestamp_micros(since.0)?;
+    Some(format!(
+        "the newest aggregate of view \"{}\" counts from {since}; see EXPLAIN VIEW",
+        row.view
+    ))
+}
+
+fn view_notice(row: &ViewRow, views: &ViewCatalog) -> Option<String> {
     let outdated = row.is_outdated.then(|| outdated_notice(&row.view));
     let suspect = row.is_suspect.then(|| {
         format!(
@@ -347,7 +362,8 @@ fn view_notice(row: &ViewRow) -> Option<String> {
             row.view
         )
     });
-    outdated.into_iter().chain(suspect).reduce(|first, second| format!("{first}; {second}"))
+    let notices = outdated.into_iter().chain(suspect).chain(late_measures_notice(row, views));
+    notices.reduce(|first, second| format!("{first}; {second}"))
 }
 
 fn held_by(row: &ViewRow) -> Option<String> {
@@ -355,7 +371,7 @@ fn held_by(row: &ViewRow) -> Option<String> {
     Some(format!("partition {} of {stream}", partition.0))
 }
 
-fn views(rows: &[ViewRow]) -> Result<RecordBatch, SqlError> {
+fn views(rows: &[ViewRow], catalog: &ViewCatalog) -> Result<RecordBatch, SqlError> {
     let count = |field: fn(&ViewRow) -> u64| big(rows.iter().map(|row| signed(field(row))));
     Rows::default()
         .add("view", text(rows.iter().map(|row| row.view.clone())))
@@ -375,7 +391,7 @@ fn views(rows: &[ViewRow]) -> Result<RecordBatch, SqlError> {
         .add("last_error", maybe_text(rows.iter().map(|row| row.last_error.clone())))
         .add("id", count(|row| row.id))
         .add("time_zone", text(rows.iter().map(|row| row.time_zone.clone())))
-        .add("notice", maybe_text(rows.iter().map(view_notice)))
+        .add("notice", maybe_text(rows.iter().map(|row| view_notice(row, catalog))))
         .add("held_by", maybe_text(rows.iter().map(held_by)))
         .build()
 }

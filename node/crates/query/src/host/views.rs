@@ -9,7 +9,7 @@ use alluvium_core::lineage::Lineage;
 use alluvium_core::meta::erasures::Erasure;
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::NEWEST_VERSION;
-use alluvium_core::meta::{AlterStream, StorePlan};
+use alluvium_core::meta::{AlterStream, DataflowHeir, StorePlan};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewDefinition};
@@ -72,6 +72,11 @@ pub trait ViewHost: Send + Sync {
         _heir: Lineage,
         _definition: ViewDefinition,
     ) -> Result<(), HostError> {
+        Err(without_views())
+    }
+
+    /// Begins to replace a dataflow with a generation that inherits its state.
+    async fn replace_dataflow(&self, _heir: DataflowHeir) -> Result<(), HostError> {
         Err(without_views())
     }
 

@@ -29,8 +29,8 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::FutureExt;
 
 use super::cache::Cache;
-use super::dataflow::inline::{self, Inlined};
-use super::dataflow::stored::{PlanToStore, Planner};
+use super::dataflow::inline::{self, Inlined, ViewsRead};
+use super::dataflow::stored::{HeirPlan, PlanToStore, Planner, Predecessor};
 use super::dataflow::{clock, temporal};
 use super::fold::maintained_part::{self, MaintainedPart};
 use super::fold::row_wise::RowWise;
@@ -58,6 +58,12 @@ pub struct ViewCompiler {
 trait Compile: Send + Sync + Debug {
     fn compile(&self, task: &Task<'_>) -> Result<Arc<CompiledView>, SqlError>;
     fn cached(&self, view: &View, task: &Task<'_>) -> Result<Arc<CompiledView>, SqlError>;
+    fn heir(
+        &self,
+        task: &Task<'_>,
+        former: &CompiledView,
+        predecessor: &Predecessor<'_>,
+    ) -> Result<Option<HeirPlan>, SqlError>;
     fn with_empty_cache(&self) -> Arc<dyn Compile>;
     fn base(&self) -> &SessionState;
 }
@@ -210,6 +216,20 @@ impl ViewCompiler {
         self.inner.cached(view, &task)
     }
 
+    /// Plans a dataflow so that it keeps the state of a predecessor that compiles to `former`.
+    /// Returns `None` if it cannot.
+    pub(crate) fn heir(
+        &self,
+        definition: &ViewDefinition,
+        former: &CompiledView,
+        predecessor: &Predecessor<'_>,
+        catalog: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Result<Option<HeirPlan>, SqlError> {
+        let task = Task { definition, generation: None, catalog, below: catalog, views, depth: 0 };
+        self.inner.heir(&task, former, predecessor)
+    }
+
     /// Returns a compiler with its own cache, for views that are not in the cluster's catalog.
     pub(crate) fn for_trial(&self) -> ViewCompiler {
         ViewCompiler { inner: self.inner.with_empty_cache() }
@@ -243,6 +263,24 @@ impl Compile for Base {
         let compiled = self.compile(task)?;
         self.compiled.insert(view, task.catalog, task.views, Arc::clone(&compiled));
         Ok(compiled)
+    }
+
+    fn heir(
+        &self,
+        task: &Task<'_>,
+        former: &CompiledView,
+        predecessor: &Predecessor<'_>,
+    ) -> Result<Option<HeirPlan>, SqlError> {
+        let Statement::Read(read) = parser::parse(&task.definition.query, Placeholders::NONE)?
+        else {
+            return Ok(None);
+        };
+        let Planned { plan, state, .. } = self.plan(read, task)?;
+        let (query, views) = self.inlined(&plan, task)?;
+        let (former_query, _) = self.inlined(former.plan.query(), task)?;
+        let options = &task.definition.options;
+        let planner = Planner { state: &state, query: &query, views: &views, options };
+        Ok(planner.inherit(&former_query, predecessor))
     }
 
     fn with_empty_cache(&self) -> Arc<dyn Compile> {
@@ -328,11 +366,7 @@ impl Base {
         task: &Task<'_>,
     ) -> Result<CompiledView, SqlError> {
         validation::dataflow_options(task.definition)?;
-        let (whole, views) = inline::inline(query, &|name| {
-            let (view, compiled) = self.below(name, task)?;
-            let query = compiled.plan.query().clone();
-            Ok(Inlined { view, query, is_outdated: compiled.is_outdated })
-        })?;
+        let (whole, views) = self.inlined(query, task)?;
         validation::deterministic(&whole, &task.definition.dialect)?;
         validation::ordered_limits(&whole, false)?;
         validation::ordered_windows(&whole, false)?;
@@ -352,6 +386,19 @@ impl Base {
             plan: Arc::new(ReadPlan { plan, rows: None, part, query }),
             dataflow: Some(Arc::new(dataflow)),
             plan_to_store,
+        })
+    }
+
+    /// Replaces the views in a query of the task by their queries.
+    fn inlined(
+        &self,
+        query: &LogicalPlan,
+        task: &Task<'_>,
+    ) -> Result<(LogicalPlan, ViewsRead), SqlError> {
+        inline::inline(query, &|name| {
+            let (view, compiled) = self.below(name, task)?;
+            let query = compiled.plan.query().clone();
+            Ok(Inlined { view, query, is_outdated: compiled.is_outdated })
         })
     }
 

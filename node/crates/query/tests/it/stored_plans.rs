@@ -189,9 +189,9 @@ async fn a_view_without_a_usable_plan_runs_its_query() {
     assert!(stored(&world, "v").is_some());
 
     // The plan of a newer release stays.
-    replace_plan(&world, "v", Bytes::from_static(&[2])).await;
+    replace_plan(&world, "v", Bytes::from_static(&[3])).await;
     world.engine.store_plans().await.unwrap();
-    assert_eq!(stored(&world, "v").unwrap().bytes, &[2_u8][..]);
+    assert_eq!(stored(&world, "v").unwrap().bytes, &[3_u8][..]);
     assert_eq!(world.rows("TABLE v").await, "7\n");
     assert!(is_marked(&world.host.store_of("v")));
 }
@@ -212,13 +212,9 @@ async fn a_view_whose_plan_is_too_large_is_created_with_a_notice() {
 const PINNED: &str = "#1 n  #1 s  #1 #1 s n i64 +1 #0 #0 \
     binary column #1 s n > constant i64 +1 =5 +0 #0";
 
-#[tokio::test]
-async fn a_plan_of_version_1_still_runs() {
-    let world = numbers().await;
+fn bytes_of(words: &str) -> Bytes {
     let mut writer = Writer::new();
-    for word in
-        format!("+1 #0 #0 filter scan ={} {PINNED}", world.stream_id("s").0).split_whitespace()
-    {
+    for word in words.split_whitespace() {
         match word.split_at(1) {
             ("#", count) => writer.u32(count.parse().unwrap()),
             ("+", byte) => writer.u8(byte.parse().unwrap()),
@@ -226,7 +222,31 @@ async fn a_plan_of_version_1_still_runs() {
             _ => writer.text(word),
         }
     }
-    let bytes = writer.finish();
+    writer.finish()
+}
+
+/// Returns a plan of version 2, whose query and only part are `node`.
+pub fn with_parts(node: &str, kept: u32) -> Bytes {
+    let places = "+1 #1 =0 =1";
+    let starts = "#1 =4 #1 #0 =20";
+    let cut = "#41 +2 =0 =0 =0 #0 #0 #0 #0";
+    bytes_of(&format!("+2 #0 #0 {node} #0 #1 {node} ={kept} {places} {starts} {cut}"))
+}
+
+#[tokio::test]
+async fn the_parts_of_a_plan_keep_their_stored_form() {
+    let world = numbers().await;
+    let reencode = reencoder(&world);
+    let node = "empty +0 #0 #0";
+    assert_eq!(reencode(&with_parts(node, 1)), Ok(with_parts(node, 1)));
+    assert!(reencode(&with_parts(node, 0)).is_err());
+    assert!(reencode(&with_parts(node, 2)).is_err());
+}
+
+#[tokio::test]
+async fn a_plan_of_version_1_still_runs() {
+    let world = numbers().await;
+    let bytes = bytes_of(&format!("+1 #0 #0 filter scan ={} {PINNED}", world.stream_id("s").0));
     assert_eq!(reencoder(&world)(&bytes), Ok(bytes.clone()));
 
     world.csv("CREATE MATERIALIZED VIEW v AS SELECT n FROM s WHERE n > 0").await;

@@ -2,7 +2,7 @@
 //! do. It sleeps until a local partition has new events or its assignment is renewed.
 //!
 //! The first node whose copy has caught up makes a new generation the current one. Other
-//! nodes then read that copy until their own has caught up.
+//! nodes then read that copy until their own has caught up. The catalog lets an heir wait for all.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -29,7 +29,7 @@ use alluvium_core::meta::erasures::Erasure;
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::{ROW_SECURITY, VIEW_BINDINGS};
 use alluvium_core::meta::{
-    AlterStream, DroppedStream, Inheritance, KEEPS_HISTORY, MetaCommand, MetaOutcome,
+    AlterStream, DataflowHeir, DroppedStream, Inheritance, KEEPS_HISTORY, MetaCommand, MetaOutcome,
     POSTGRES_DIALECT, RenameView, Revision, SchemaCatalog, StorePlan, TableKind,
 };
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
@@ -459,6 +459,10 @@ impl ViewHost for NodeHost {
         let created_at = self.cluster.clock().physical();
         let change = Inheritance::Replace { heir, definition, created_at };
         self.change_views(MetaCommand::Inherit(Box::new(change))).await
+    }
+
+    async fn replace_dataflow(&self, heir: DataflowHeir) -> Result<(), HostError> {
+        self.change_views(MetaCommand::Inherit(Box::new(Inheritance::ReplaceDataflow(heir)))).await
     }
 
     async fn store_plan(&self, command: StorePlan) -> Result<(), HostError> {

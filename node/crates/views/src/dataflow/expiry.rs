@@ -67,6 +67,14 @@ impl Expiry {
     }
 }
 
+impl Graph {
+    /// Returns true if the rows of the last node are held until they are final, or dropped.
+    #[must_use]
+    pub fn ends_with_outlet(&self) -> bool {
+        self.expiry.outlets.iter().any(|outlet| outlet.node + 1 == self.nodes.len())
+    }
+}
+
 impl<'a> Expiring<'a> {
     /// Opens the schedules, and does a slice of the sweep if it is that one's turn.
     pub fn begin(

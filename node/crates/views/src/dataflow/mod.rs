@@ -34,6 +34,7 @@
 //!    `schedule`) acts on what no other event can change.
 //! 8. `erasure` (with `erasure_trace` and `encoded_length`) removes the rows of deleted events.
 //!    `purge` (with `purge_trace`) does so where a horizon acts.
+//! 9. `succession` derives the state of a graph from one with which it shares its first nodes.
 
 mod added_columns;
 mod band;
@@ -72,6 +73,7 @@ mod state;
 pub mod step;
 #[cfg(test)]
 mod stored_forms;
+mod succession;
 mod temporal;
 mod timer;
 mod trim;
@@ -105,9 +107,10 @@ pub use self::reach::{Extent, Reach};
 pub use self::running::{RunningTotal, RunningTotals};
 pub use self::state::{Scan, StorageError, Stored, Visit, Writes};
 pub use self::step::{Stepped, step};
+pub use self::succession::{GraphState, Inherited, Kept, Succession};
 pub use self::temporal::TemporalJoin;
 pub use self::timer::{Comparison, Threshold, Timer};
 pub use self::unnest::{EmptyLists, Unnest};
 pub use self::upsert::{EventColumns, Upsert};
-pub use self::watermark::{Closed, Delays, Gate, Marks};
+pub use self::watermark::{Closed, Delays, Gate, Handover, Marks};
 pub use self::window::{Bound, Functions, Rank, Window};

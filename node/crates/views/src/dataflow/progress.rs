@@ -24,6 +24,7 @@ use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 
 use super::index_work::IndexWork;
+use super::succession::Inherited;
 use super::watermark::Marks;
 
 const VERSION: u8 = 5;
@@ -60,6 +61,8 @@ pub struct Progress {
     pub marks: Marks,
     /// The id of the newest erasure that the state has had, or 0.
     pub erased: u64,
+    /// Set until the new sources of an heir have caught up with the kept ones. It is not stored.
+    pub inherited: Option<Inherited>,
 }
 
 /// The size of some state.

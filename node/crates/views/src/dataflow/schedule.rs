@@ -15,7 +15,7 @@ use super::graph::NodeId;
 use super::progress::Usage;
 use super::state::{Copies, ENTRY_OVERHEAD, Space, StorageError, Stored, Writes};
 
-const TIME_BYTES: usize = 8;
+pub(super) const TIME_BYTES: usize = 8;
 
 /// The parts of a node's state that hold schedules. They lie just below its deferred work.
 #[derive(Clone, Copy, Debug)]

@@ -17,6 +17,7 @@ use super::map;
 use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::{Progress, Usage};
 use super::state::{Copies, Space, StorageError, Stored, Writes};
+use super::succession::Replay;
 use super::watermark::{Gate, Marks};
 
 /// The outcome of a step.
@@ -39,13 +40,15 @@ pub(super) enum Purpose<'a> {
     Remove(&'a Removal<'a>),
     /// It takes events again whose rows an erasure has removed.
     Restore,
+    /// It passes stored rows to the new nodes of a successor.
+    Replay(&'a Replay),
 }
 
 impl<'a> Purpose<'a> {
     fn removal(self) -> Option<&'a Removal<'a>> {
         match self {
             Purpose::Remove(removal) => Some(removal),
-            Purpose::Advance | Purpose::Restore => None,
+            Purpose::Advance | Purpose::Restore | Purpose::Replay(_) => None,
         }
     }
 
@@ -63,7 +66,9 @@ impl<'a> Purpose<'a> {
         marks: &mut Marks,
     ) -> Result<Changes, ArrowError> {
         match self {
-            Purpose::Advance | Purpose::Remove(_) => gate.apply(node, events, marks),
+            Purpose::Advance | Purpose::Remove(_) | Purpose::Replay(_) => {
+                gate.apply(node, events, marks)
+            }
             Purpose::Restore => gate.apply_again(node, events, marks),
         }
     }
@@ -87,7 +92,7 @@ pub fn step(
     step_with(graph, events, Purpose::Advance, stored, progress, limits)
 }
 
-/// Runs a [`step`], which may be part of an erasure.
+/// Runs a [`step`], which may be part of an erasure or of a succession.
 pub(super) fn step_with(
     graph: &Graph,
     events: &[RecordBatch],
@@ -96,9 +101,14 @@ pub(super) fn step_with(
     progress: &mut Progress,
     limits: &Limits,
 ) -> Result<Stepped, StepError> {
-    let is_first = progress.usage.is_empty();
+    // The nodes from `first_new` on have never run.
+    let mut first_new = if progress.usage.is_empty() { 0 } else { graph.nodes.len() };
     progress.usage.resize(graph.nodes.len() + 1, Usage::default());
     let mut context = Context::new(limits);
+    if let Purpose::Replay(Replay::Begin { first, dropped }) = purpose {
+        first_new = *first;
+        dropped.iter().for_each(|(reason, count)| context.quarantine(reason, -count));
+    }
     let mut writes = Writes::default();
     let resumed = progress.deferred.last().copied();
     let mut expiring = Expiring::begin(graph, stored, progress, &mut writes, &mut context)?;
@@ -106,6 +116,13 @@ pub(super) fn step_with(
     // Run the operators. Each node comes after its inputs, so their changes are ready.
     let mut outputs: Vec<Changes> = Vec::with_capacity(graph.nodes.len());
     for ((id, node), usage) in (0..OUTPUT_NODE).zip(&graph.nodes).zip(&mut progress.usage) {
+        if let Purpose::Replay(Replay::Rows(replayed, changes)) = purpose
+            && *replayed == usize::from(id)
+        {
+            outputs.push(expiring.hold(id, changes.clone())?);
+            continue;
+        }
+        let is_first = first_new <= usize::from(id);
         let inputs: Vec<&Changes> = node.inputs.iter().map(|input| &outputs[*input]).collect();
         let revised = purpose.revise(id.into(), &inputs)?;
         let inputs = revised.as_ref().map_or(inputs, |revised| revised.iter().collect());
@@ -189,7 +206,23 @@ pub(super) fn step_with(
         outputs.push(expiring.hold(id, output)?);
     }
     let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
+    let mut stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;
+    if is_dropping {
+        stepped.changes = Changes::none(graph.output.schema());
+    }
+    Ok(stepped)
+}
 
+/// Stores the result of a step whose nodes have these outputs.
+fn conclude(
+    graph: &Graph,
+    outputs: &[Changes],
+    purpose: Purpose<'_>,
+    stored: &dyn Stored,
+    progress: &mut Progress,
+    mut writes: Writes,
+    context: Context<'_>,
+) -> Result<Stepped, StepError> {
     let Some(result) = outputs.last() else {
         return Ok(Stepped {
             writes,
@@ -201,8 +234,7 @@ pub(super) fn step_with(
     let result = revised.as_ref().map_or(result, |revised| &revised[0]);
     let result = store_result(graph, result, stored, progress, &mut writes, context)?;
     let emitted = outputs.iter().chain([&result]).map(Changes::len).collect();
-    let changes = if is_dropping { Changes::none(graph.output.schema()) } else { result };
-    Ok(Stepped { writes, changes, emitted })
+    Ok(Stepped { writes, changes: result, emitted })
 }
 
 /// Applies the changes of the last node to the stored result, and returns them with each row once.

@@ -15,6 +15,9 @@
 //! having an event of `t − idle_after`. For an event, `t` is its append time. For the view, it is a
 //! [closed](Closed) time. No later event has an earlier append time, so the two agree.
 //!
+//! A gate that is [added later](super::succession) has not seen the first events of its logs. It
+//! takes over the marks of an older gate at fixed offsets. From there, both admit the same events.
+//!
 //! Layout of [`Marks`], in the notation of [`alluvium_core::codec`]:
 //!
 //! ```text
@@ -27,6 +30,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use alluvium_core::codec::{Malformed, Reader, Writer};
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::time::Time;
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::{Int32Type, Int64Type, TimestampMicrosecondType};
@@ -34,6 +38,7 @@ use arrow::error::ArrowError;
 
 use super::changes::Changes;
 use super::graph::{Graph, NodeId, Operator};
+use super::progress::Progress;
 use crate::fold::watermark::{allowance, mark};
 
 /// The options of a view that decide its watermarks and horizons.
@@ -61,7 +66,13 @@ pub struct Gate {
     /// If the gate is that of a view which the dataflow reads, the creation of that view. It takes
     /// the place of [`Closed::since`].
     pub view_created_at: Option<Time>,
+    /// It is empty unless the gate was added later.
+    pub handover: Handover,
 }
+
+/// For each partition, an offset and the mark that an older gate had before it.
+#[derive(Debug, Default)]
+pub struct Handover(BTreeMap<u32, (Offset, PartitionMark)>);
 
 /// The period in which the silence of partitions counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -106,6 +117,13 @@ struct Position {
     horizon: Option<Time>,
 }
 
+impl PartitionMark {
+    fn latest(self, other: PartitionMark) -> PartitionMark {
+        let appended_at = self.appended_at.max(other.appended_at);
+        PartitionMark { newest: self.newest.max(other.newest), appended_at }
+    }
+}
+
 impl Gate {
     /// See [`super::Graph::description`].
     pub(super) fn description(&self) -> String {
@@ -138,7 +156,13 @@ impl Gate {
         for log in order.chunk_by(|one, other| partitions.value(*one) == partitions.value(*other)) {
             let key = (node, partitions.value(log[0]).cast_unsigned());
             let mut known = marks.partition(self, key);
+            let handover = self.handover.0.get(&key.1);
             for &row in log {
+                if let Some((first, older)) = handover
+                    && first.0 <= offsets.value(row).cast_unsigned()
+                {
+                    known = known.latest(*older);
+                }
                 let appended_at = Time(appended.value(row));
                 let newest = self.newest_at(known, appended_at);
                 let time = times.is_valid(row).then(|| times.value(row));
@@ -213,6 +237,45 @@ impl Graph {
         self.gates().any(|(_, gate)| gate.delays.idle_after.is_some())
     }
 
+    /// Lets the gates after the first `kept` nodes take over from those among them, whose position
+    /// was `cut`. `streams` has the stream of each source.
+    pub fn hand_over(&mut self, kept: usize, streams: &[StreamId], cut: &Progress) {
+        let stream_of = |gate: u16| streams[self.source_of(gate.into())];
+        let mut handovers = Vec::new();
+        for (node, gate) in self.gates().filter(|(node, _)| kept <= usize::from(*node)) {
+            // Gates with the same stream and options have the same marks.
+            let stream = stream_of(node);
+            let older = self.gates().find(|(other, older)| {
+                usize::from(*other) < kept
+                    && stream_of(*other) == stream
+                    && older.delays == gate.delays
+                    && older.view_created_at == gate.view_created_at
+            });
+            let Some((older, _)) = older else { continue };
+            let mut handover = Handover::default();
+            for (&(_, partition), known) in
+                cut.marks.partitions.range((older, 0)..=(older, u32::MAX))
+            {
+                let first = cut.next(stream, PartitionNumber(partition));
+                handover.0.insert(partition, (first, *known));
+            }
+            handovers.push((usize::from(node), handover));
+        }
+        for (node, handover) in handovers {
+            if let Operator::Gate(gate) = &mut self.nodes[node].operator {
+                gate.handover = handover;
+            }
+        }
+    }
+
+    /// Returns the index of the source whose events a gate gets.
+    fn source_of(&self, gate: NodeId) -> usize {
+        let Operator::Source(source) = self.nodes[self.nodes[gate].inputs[0]].operator else {
+            unreachable!("a gate follows a source")
+        };
+        source
+    }
+
     fn gates(&self) -> impl Iterator<Item = (u16, &Gate)> {
         (0..).zip(&self.nodes).filter_map(|(id, node)| match &node.operator {
             Operator::Gate(gate) => Some((id, gate)),
@@ -271,11 +334,23 @@ impl Marks {
     #[must_use]
     pub fn slowest_partition(&self, graph: &Graph) -> Option<(usize, u32)> {
         let slowest = self.positions(graph).into_iter().min_by_key(|it| it.watermark)?;
-        let input = graph.nodes[slowest.gate].inputs[0];
-        let Operator::Source(source) = graph.nodes[input].operator else {
-            unreachable!("a gate follows a source")
-        };
-        Some((source, slowest.partition))
+        Some((graph.source_of(slowest.gate), slowest.partition))
+    }
+
+    /// Returns the marks for a graph with further gates, which have yet to see any event.
+    pub(super) fn without_horizon(&self) -> Marks {
+        let closed = Closed { since: self.closed.since, until: Time::default() };
+        Marks { watermark: None, horizon: None, swept: None, closed, ..self.clone() }
+    }
+
+    /// Completes the handovers, once all gates have reached their offsets.
+    pub(super) fn finish_handovers(&mut self, graph: &Graph) {
+        for (node, gate) in graph.gates() {
+            for (&partition, (_, older)) in &gate.handover.0 {
+                let known = self.partition(gate, (node, partition));
+                self.partitions.insert((node, partition), known.latest(*older));
+            }
+        }
     }
 
     pub(super) fn encode(&self, writer: &mut Writer) {
@@ -327,7 +402,6 @@ fn decode_time(reader: &mut Reader<'_>) -> Result<Option<Time>, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dataflow::Progress;
 
     #[test]
     fn marks_keep_their_stored_form() {

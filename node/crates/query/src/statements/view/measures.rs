@@ -107,7 +107,7 @@ fn aggregate_texts(view: &CompiledView) -> Vec<&str> {
     view.explanation.iter().filter_map(|row| row.operator.strip_prefix(AGGREGATE)).collect()
 }
 
-fn late_text(since: Time) -> String {
+pub(super) fn late_text(since: Time) -> String {
     let time = chrono::DateTime::from_timestamp_micros(since.0).unwrap_or_default();
     format!("counts from {time}: retention had deleted some events that were appended earlier")
 }

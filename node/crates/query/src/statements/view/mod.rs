@@ -5,6 +5,7 @@ pub(crate) mod binding;
 mod dataflow_audit;
 pub(crate) mod dataflow_erasure;
 pub(crate) mod dataflow_history;
+mod dataflow_measures;
 pub(crate) mod erasure;
 pub(crate) mod healing;
 pub mod history;
@@ -60,10 +61,12 @@ pub(crate) async fn run_view_statement(
         }
         ViewStatement::Explain { name } => {
             context.check_read(&name)?;
-            let mut rows = context.compiled_view(&name)?.explanation.clone();
+            let compiled = context.compiled_view(&name)?;
+            let mut rows = compiled.explanation.clone();
             add_state_sizes(context, &name, &mut rows);
             if let Some(entry) = context.host.views().get(&name) {
                 measures::explain(&entry.current, &mut rows);
+                dataflow_measures::explain(&entry.current, &compiled, &mut rows);
             }
             Ok(QueryResult::of(explain(&rows)?, CommandTag::ExplainView))
         }
@@ -143,11 +146,9 @@ pub(crate) async fn create_view(
                 &views,
             )?;
         }
-        let heir = measures::inherit(context, &entry.current, &known, &definition, &compiled, loss);
-        if let Some((heir, notices)) = Box::pin(heir).await? {
+        let heir = replace_with_heir(context, &entry.current, &known, &definition, &compiled, loss);
+        if let Some(notices) = Box::pin(heir).await? {
             done.notices.extend(notices);
-            done.notices.extend(dataflow_history::check_readers(context, &name, loss)?);
-            context.host.replace_with_heir(heir, definition).await?;
             return Ok(done);
         }
         match history::check_replacement(
@@ -181,6 +182,36 @@ pub(crate) async fn create_view(
         done.notices.extend(Box::pin(stored_plans::store_new(context, &name)).await);
     }
     Ok(done)
+}
+
+/// Replaces `view`, which compiles to `known`, with a generation that inherits its state. Returns
+/// the notices, or `None` if there can be no such generation.
+async fn replace_with_heir(
+    context: &Context,
+    view: &View,
+    known: &CompiledView,
+    definition: &ViewDefinition,
+    compiled: &CompiledView,
+    loss: HistoryLoss,
+) -> Result<Option<Vec<String>>, SqlError> {
+    let name = &definition.name;
+    let of_fold = measures::inherit(context, view, known, definition, compiled, loss).await?;
+    if let Some((heir, mut notices)) = of_fold {
+        notices.extend(dataflow_history::check_readers(context, name, loss)?);
+        context.host.replace_with_heir(heir, definition.clone()).await?;
+        return Ok(Some(notices));
+    }
+
+    // A dataflow that has stopped has no state to pass on, and must be replaceable with consent.
+    if loss == HistoryLoss::Accepted {
+        return Ok(None);
+    }
+    let of_dataflow =
+        dataflow_measures::inherit(context, view, known, definition, compiled).await?;
+    let Some((heir, mut notices)) = of_dataflow else { return Ok(None) };
+    notices.extend(dataflow_history::check_readers(context, name, loss)?);
+    context.host.replace_dataflow(heir).await?;
+    Ok(Some(notices))
 }
 
 /// Returns the dialect of a view whose statement names none.

@@ -18,6 +18,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, lit};
 use super::bounds::Bounds;
 use super::canonical::Canonical;
 use super::horizon::Horizons;
+use super::parts::LoweredPart;
 use crate::views::expression_text::{Reference, expression_text};
 use crate::views::fold::maintained_part::{Physical, text};
 
@@ -53,6 +54,8 @@ pub(super) struct Builder<'a> {
     pub has_shards: bool,
     pub bounds: Bounds,
     pub horizons: Horizons,
+    /// The [parts](super::parts) that have been lowered, by name.
+    pub parts: HashMap<String, LoweredPart>,
 }
 
 impl<'a> Builder<'a> {
@@ -72,6 +75,7 @@ impl<'a> Builder<'a> {
             has_shards,
             bounds,
             horizons,
+            parts: HashMap::new(),
         }
     }
 

@@ -14,7 +14,9 @@ use alluvium_dataflow::bound::StateBound;
 use alluvium_dataflow::plan::Note;
 use alluvium_formats::columns::scan_schema;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Delays, Expiry, Gate, NodeId, Operator, Outlet, OutletRule};
+use alluvium_views::dataflow::{
+    Delays, Expiry, Gate, Handover, NodeId, Operator, Outlet, OutletRule,
+};
 use arrow::datatypes::FieldRef;
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr;
@@ -68,6 +70,7 @@ impl Builder<'_> {
             columns: needed.map(place),
             counts: self.horizons.gated.insert(stream.id),
             view_created_at: self.horizons.view_created_at,
+            handover: Handover::default(),
         };
         let source = self.source(stream, read.iter().copied().collect())?;
         self.bounds.nodes[source.node].lags[place(time)] = Some(0);

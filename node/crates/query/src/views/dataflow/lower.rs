@@ -83,7 +83,11 @@ impl Builder<'_> {
         let all = || (0..scan.projected_schema.fields().len()).collect();
         let columns: Vec<usize> = scan.projection.clone().unwrap_or_else(all);
         if let Some((PlaceholderKind::View(name), _)) = stands_for(scan) {
-            return self.view_rows(&name, &columns, scan.projected_schema.fields());
+            let fields = scan.projected_schema.fields();
+            return match self.part_rows(&name, &columns, fields)? {
+                Some(rows) => Ok(rows),
+                None => self.view_rows(&name, &columns, fields),
+            };
         }
         let Some(stream) = stream_of(scan) else {
             return Err(SqlError::unsupported(

@@ -5,7 +5,8 @@
 //! `timers` (with `clock`). `bounds` (with `lags`, `row_times`, `sorted_windows`, `as_of` and
 //! `as_of_ahead`) derives what the horizon frees, and `horizon`, `sessions` and `repeats` plan what
 //! only a view with one has. `temporal` has the joins with `FOR SYSTEM_TIME AS OF`. `stored` keeps
-//! the optimized plan for the catalog, and is the entry.
+//! the optimized plan for the catalog, and is the entry. `measures` and `parts` plan a generation
+//! that inherits the state of another.
 
 mod added_columns;
 mod aggregates;
@@ -21,6 +22,8 @@ pub(super) mod inline;
 mod joins;
 mod lags;
 mod lower;
+mod measures;
+mod parts;
 mod prepare;
 pub(crate) mod read;
 pub(crate) mod reference;
@@ -53,15 +56,19 @@ use datafusion::logical_expr::LogicalPlan;
 use self::builder::{Builder, Edge, unstorable};
 use self::clock::SharedTime;
 use self::inline::ViewsRead;
+use self::parts::Parts;
 
 pub(crate) use self::builder::column_of;
 pub(crate) use self::lower::options_of;
+pub(crate) use self::measures::last_aggregate;
 pub(crate) use self::windows::function_of;
 
 /// The plans to lower: that of a query, and those of the views with a horizon that it reads.
 struct Optimized {
     query: LogicalPlan,
     views: ViewsRead,
+    /// What the query scans, if the view has inherited state.
+    parts: Option<Parts>,
 }
 
 /// Optimizes a query that reads nothing but streams and the views with a horizon among `views`.
@@ -78,7 +85,7 @@ fn optimize_all(
     for below in views.with_horizon.values_mut() {
         below.query = optimize(state, below.query.clone(), &below.view.definition.options)?;
     }
-    Ok(Optimized { query: optimize(state, query, options)?, views })
+    Ok(Optimized { query: optimize(state, query, options)?, views, parts: None })
 }
 
 /// Lowers a plan for each shard.
@@ -88,8 +95,8 @@ fn lower_shards(
     names: &[String],
     options: &ViewOptions,
 ) -> Result<DataflowPlan, SqlError> {
-    let Optimized { query: optimized, views } = optimized;
-    let lower = |query: &LogicalPlan| lowered(state, query, names, views, options);
+    let Optimized { query: optimized, views, parts } = optimized;
+    let lower = |query: &LogicalPlan| lowered(state, query, parts.as_ref(), names, views, options);
     let Some(Sharding { shards, .. }) = options.sharding else { return lower(optimized) };
     let of = |shard| {
         let plan = lower(&shards::shard_of(optimized, shard, shards)?)?;
@@ -128,6 +135,7 @@ fn optimize(
 fn lowered(
     state: &SessionState,
     optimized: &LogicalPlan,
+    parts: Option<&Parts>,
     names: &[String],
     views: &ViewsRead,
     options: &ViewOptions,
@@ -139,6 +147,7 @@ fn lowered(
     let mut builder = Builder { has_shards, ..Builder::new(state) };
     builder.horizons.views.clone_from(&views.with_horizon);
     builder.bounds.delays = horizon::delays_of(options);
+    let heritage = parts.map(|parts| builder.lower_parts(parts)).transpose()?;
     let result = builder.lower(optimized)?;
     if builder.streams.is_empty() {
         return Err(SqlError::unsupported(
@@ -150,7 +159,11 @@ fn lowered(
     builder.description += &format!("views {}", list(inlined.iter().map(|view| view.0)));
     let text_fingerprint =
         text_fingerprint::of_view(&builder.streams, inlined, optimized, &builder.nodes);
-    builder.finish(result, indexes, options, text_fingerprint)
+    let mut plan = builder.finish(result, indexes, options, text_fingerprint)?;
+    if let Some((parts, heritage)) = parts.zip(heritage) {
+        parts.complete(&mut plan, heritage);
+    }
+    Ok(plan)
 }
 
 /// Returns the indexes whose columns `find` knows. A replaced view may have lost some.
@@ -206,6 +219,7 @@ impl Builder<'_> {
             is_table,
             shard: 0,
             others: None,
+            heritage: None,
         })
     }
 }

@@ -7,9 +7,10 @@
 //! Layout, in the notation of [`alluvium_core::codec`]:
 //!
 //! ```text
-//! version u8 = 1 | inlined views: list of u64
+//! version u8 | inlined views: list of u64
 //! | columns that were taken to have no nulls: list of (stream u64 | column id text) | node
 //! | views with a horizon that it reads: list of (name text | view id u64 | node)
+//! | in version 2, which only a view that has inherited state has: parts, as in `heir`
 //! ```
 //!
 //! Each node, expression and type begins with the name of its kind, as text. A new kind needs only
@@ -18,6 +19,7 @@
 mod codec;
 mod expressions;
 mod functions;
+mod heir;
 mod nodes;
 mod values;
 
@@ -40,9 +42,13 @@ use datafusion::logical_expr::{Expr, LogicalPlan};
 use self::codec::{Decoder, Encoder, PlanError, Result};
 use super::Optimized;
 use super::inline::{HorizonView, ViewsRead};
+use super::parts::Parts;
 use crate::views::placeholder::stream_of;
 
+pub(crate) use self::heir::{HeirPlan, Predecessor};
+
 const VERSION: u8 = 1;
+const VERSION_WITH_PARTS: u8 = 2;
 
 /// The plan that the catalog should store for a view, or the reason why it cannot.
 pub(crate) type PlanToStore = Result<Bytes, String>;
@@ -63,6 +69,7 @@ struct Contents {
     optimized: LogicalPlan,
     /// The plans of the views with a horizon, each with the name by which the scans refer to it.
     below: Vec<(String, ViewId, LogicalPlan)>,
+    parts: Option<Parts>,
 }
 
 impl Planner<'_> {
@@ -120,7 +127,7 @@ impl Planner<'_> {
                 }
             }
         }
-        let Optimized { query, views } = optimized;
+        let Optimized { query, views, parts } = optimized;
         let below =
             views.with_horizon.into_iter().map(|(name, below)| (name, below.view.id, below.query));
         let contents = Contents {
@@ -128,6 +135,7 @@ impl Planner<'_> {
             not_null,
             optimized: query,
             below: below.collect(),
+            parts,
         };
         let bytes = contents.encode(self.state)?;
         if PLAN_BYTES_MAX < bytes.len() {
@@ -143,6 +151,10 @@ impl Planner<'_> {
 
     /// Lowers a stored plan, unless the view's inputs have changed under it.
     fn restore(&self, bytes: &[u8]) -> Result<DataflowPlan> {
+        Ok(self.lower(&self.decode(bytes)?)?)
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<Optimized> {
         let streams = streams_of(self.queries())?;
         let contents = Contents::decode(bytes, self.state, &streams)?;
         let may_be_null = |(stream, column): &(StreamId, String)| {
@@ -160,14 +172,14 @@ impl Planner<'_> {
             with_horizon.insert(name, HorizonView { view, query });
         }
         let views = ViewsRead { generations: contents.inlined, with_horizon };
-        Ok(self.lower(&Optimized { query: contents.optimized, views })?)
+        Ok(Optimized { query: contents.optimized, views, parts: contents.parts })
     }
 }
 
 impl Contents {
     fn encode(&self, state: &SessionState) -> Result<Bytes> {
         let mut encoder = Encoder::new(state);
-        encoder.writer.u8(VERSION);
+        encoder.writer.u8(if self.parts.is_some() { VERSION_WITH_PARTS } else { VERSION });
         encoder.writer.count(self.inlined.len());
         for view in &self.inlined {
             encoder.writer.u64(view.0);
@@ -183,12 +195,15 @@ impl Contents {
             encoder.writer.u64(view.0);
             encoder.node(query)
         })?;
+        if let Some(parts) = &self.parts {
+            encoder.parts(parts)?;
+        }
         Ok(encoder.writer.finish())
     }
 
     fn decode(bytes: &[u8], state: &SessionState, streams: &[Arc<Stream>]) -> Result<Contents> {
         let mut decoder = Decoder::new(bytes, state, streams);
-        decoder.reader.version(VERSION)?;
+        let version = decoder.reader.version_up_to(VERSION_WITH_PARTS)?;
         let inlined = decoder.list(|decoder| Ok(ViewId(decoder.reader.u64()?)))?;
         let not_null =
             decoder.list(|decoder| Ok((StreamId(decoder.reader.u64()?), decoder.text()?)))?;
@@ -196,8 +211,9 @@ impl Contents {
         let below = decoder.list(|decoder| {
             Ok((decoder.text()?, ViewId(decoder.reader.u64()?), decoder.node()?))
         })?;
+        let parts = (version == VERSION_WITH_PARTS).then(|| decoder.parts()).transpose()?;
         decoder.reader.end()?;
-        Ok(Contents { inlined, not_null, optimized, below })
+        Ok(Contents { inlined, not_null, optimized, below, parts })
     }
 }
 

@@ -6,7 +6,7 @@ use alluvium_dataflow::request::{ShardId, ShardRequest, decode_update, encode_up
 use alluvium_views::dataflow::{KeyRange, Progress};
 use cluster_fuzz::Target;
 
-use crate::stored_plans::{reencoder, with_all_kinds};
+use crate::stored_plans::{reencoder, with_all_kinds, with_parts};
 
 #[test]
 fn shard_request() {
@@ -35,7 +35,8 @@ fn shard_request() {
 async fn stored_plan() {
     let (world, plans) = with_all_kinds().await;
     let reencode = reencoder(&world);
-    let seeds = Vec::from_iter(plans.iter().map(|plan| plan.to_vec()));
+    let mut seeds = Vec::from_iter(plans.iter().map(|plan| plan.to_vec()));
+    seeds.push(with_parts("empty +0 #0 #0", 1).to_vec());
     // A lookup may build DataFusion's list of functions, and a node is larger than its bytes.
     let target = Target::new("stored_plan", env!("CARGO_MANIFEST_DIR")).heap(256, 4 << 20);
     target.input_bytes_max(16 << 10).run(seeds, |input| {

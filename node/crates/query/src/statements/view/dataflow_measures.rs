@@ -1,0 +1,150 @@
+//! Lets a dataflow with a [history](super::dataflow_history) gain aggregates, or change what
+//! follows them, and keep its state (ADR 0024). A new aggregate covers the retained events.
+
+use std::collections::BTreeMap;
+use std::slice;
+use std::sync::Arc;
+
+use alluvium_core::ids::Offset;
+use alluvium_core::lineage::{Edit, Lineage};
+use alluvium_core::meta::holds::{Holds, Inputs, Positions};
+use alluvium_core::meta::{DataflowHeir, StorePlan};
+use alluvium_core::time::Time;
+use alluvium_core::view::{StoredPlan, View, ViewDefinition, ViewOptions};
+use alluvium_dataflow::pins::PartitionPin;
+use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_dataflow::ranges::Pins;
+use alluvium_dataflow::temporal::first_time;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::Progress;
+
+use super::measures::late_text;
+use crate::context::Context;
+use crate::host::Freshness;
+use crate::views::dataflow::last_aggregate;
+use crate::views::dataflow::stored::{HeirPlan, Predecessor};
+use crate::views::fold::maintained_part::text;
+use crate::views::{CompiledView, ExplainRow};
+
+/// Returns the replacement that inherits the state of `view`, which compiles to `known`, and
+/// notices about its new aggregates. Returns `None` if the rules of
+/// [`check_replacement`](super::history::check_replacement) apply instead.
+pub(super) async fn inherit(
+    context: &Context,
+    view: &View,
+    known: &CompiledView,
+    definition: &ViewDefinition,
+    compiled: &CompiledView,
+) -> Result<Option<(DataflowHeir, Vec<String>)>, SqlError> {
+    let (Some(plan), Some(stored)) = (&known.dataflow, &view.plan) else { return Ok(None) };
+    let Some(holds) = context.host.view_holds() else { return Ok(None) };
+    if holds.lost(view.id).is_none() || !differs_only_in_query(&view.definition, definition) {
+        return Ok(None);
+    }
+
+    // Plan the replacement for the events that are left.
+    let (streams, views) = context.host.catalogs();
+    let pins = context.pin_sources(plan, &Freshness::Linearizable).await?;
+    let (starts, since) = retained(context, &holds, &pins).await?;
+    let cut = Box::pin(watermarks(context, view, plan, &pins)).await?;
+    let predecessor = Predecessor { stored: &stored.bytes, plan, starts: &starts, cut: &cut };
+    let planned = context.compiler.heir(definition, known, &predecessor, &streams, &views)?;
+    let Some(HeirPlan { bytes, sources }) = planned else { return Ok(None) };
+
+    // An aggregate that was added before keeps its time.
+    let name = &definition.name;
+    let mut late_measures = BTreeMap::new();
+    let mut notices = Vec::new();
+    let sources = Vec::from_iter(sources.iter().map(|it| it.map(|source| source as u16)));
+    for (source, index) in sources.iter().zip(0..=u16::MAX) {
+        let inherited = |source: u16| view.lineage.as_ref()?.late_measures.get(&source).copied();
+        let Some(since) = source.map_or(since, inherited) else { continue };
+        late_measures.insert(index, since);
+        if source.is_none() {
+            notices.push(format!(
+                "in view \"{name}\", {} {}; the other columns keep their history",
+                aggregate_text(compiled, index),
+                late_text(since)
+            ));
+        }
+    }
+
+    let edit = Edit::Measures(sources);
+    let lineage = Lineage { predecessor: view.id, edit, counts_deleted: false, late_measures };
+    let inputs = Inputs::of(&definition.reads, &streams, &views).version();
+    let plan = StorePlan { view: view.id, inputs, plan: StoredPlan { number: 1, bytes } };
+    let created_at = context.dataflows()?.wall_time();
+    let heir = DataflowHeir { lineage, definition: definition.clone(), created_at, starts, plan };
+    Ok(Some((heir, notices)))
+}
+
+/// Adds to the explanation of a dataflow's result from when each of its late aggregates counts.
+pub(super) fn explain(view: &View, compiled: &CompiledView, rows: &mut [ExplainRow]) {
+    let (Some(lineage), Some(plan)) = (&view.lineage, &compiled.dataflow) else { return };
+    let Some(result) = rows.get_mut(plan.graph.nodes.len()) else { return };
+    for (index, since) in &lineage.late_measures {
+        let aggregate = aggregate_text(compiled, *index);
+        result.why += &format!("; {aggregate} was added later, and {}", late_text(*since));
+    }
+}
+
+/// Returns an aggregate of a view as a user would write it.
+fn aggregate_text(view: &CompiledView, index: u16) -> String {
+    let aggregate = last_aggregate(view.plan.query());
+    let call = aggregate.and_then(|aggregate| aggregate.aggr_expr.get(usize::from(index)));
+    call.map_or_else(|| "an aggregate".to_owned(), text)
+}
+
+/// Returns true if two definitions without shards have other queries, and at most other indexes.
+fn differs_only_in_query(former: &ViewDefinition, definition: &ViewDefinition) -> bool {
+    let options =
+        |view: &ViewDefinition| ViewOptions { indexes: Vec::new(), ..view.options.clone() };
+    former.query != definition.query
+        && former.dialect == definition.dialect
+        && options(former) == options(definition)
+        && former.options.sharding.is_none()
+}
+
+/// Returns the first events that retention cannot delete without the catalog's consent, and the
+/// append time from which the streams have every event, unless they have all.
+async fn retained(
+    context: &Context,
+    holds: &Holds,
+    pins: &Pins,
+) -> Result<(Positions, Option<Time>), SqlError> {
+    let now = context.dataflows()?.wall_time();
+    let mut starts = Positions::new();
+    let mut since = None;
+    for (stream, partitions) in pins.values() {
+        if stream.definition.schema.is_table() {
+            continue;
+        }
+        for pin in partitions {
+            let start = pin.start.max(holds.released(stream.id, pin.partition).unwrap_or_default());
+            starts.entry(stream.id).or_default().0.insert(pin.partition, start);
+
+            // A partition is complete from its first event, or from now on if it has none.
+            if start != Offset::ZERO {
+                let rest = PartitionPin { start: start.min(pin.end), ..pin.clone() };
+                let first = first_time(context, stream, slice::from_ref(&rest)).await?;
+                since = since.max(Some(first.unwrap_or(now)));
+            }
+        }
+    }
+    Ok((starts, since))
+}
+
+/// Returns the frontiers and watermarks of a view with a horizon, no earlier than `pins`.
+async fn watermarks(
+    context: &Context,
+    view: &View,
+    plan: &Arc<DataflowPlan>,
+    pins: &Pins,
+) -> Result<Progress, SqlError> {
+    if !plan.graph.has_horizon() {
+        return Ok(Progress::default());
+    }
+    let copy = context.maintainer().reach(view, plan, pins).await?;
+    let Progress { frontiers, marks, .. } = copy.progress.clone().unwrap_or_default();
+    Ok(Progress { frontiers, marks, ..Progress::default() })
+}
