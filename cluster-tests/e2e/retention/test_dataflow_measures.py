@@ -172,6 +172,32 @@ class DataflowMeasures(unittest.TestCase):
         self.assert_rows(node, "SELECT n, most, tax FROM live", *rows, (1, 50, 5))
         self.assert_rows(node, "SELECT n, most, tax FROM sent", *rows)
 
+    def test_a_new_measure_does_not_take_deleted_events_for_a_silence(self) -> None:
+        def idle(*added: str) -> str:
+            return minutes(*added).replace("WITH (", "WITH (idle_after = '3 seconds', ")
+
+        # The orders lag far behind the clock, but never pause.
+        [node] = self.start(1, partitions=1)
+        node.sql("ALTER STREAM orders SET (retention = '1 second')")
+        node.sql(f"CREATE MATERIALIZED VIEW v {idle()}")
+        deadline = time.monotonic() + 3.5
+        while time.monotonic() < deadline:
+            self.order(node, 1, 1)
+            time.sleep(0.1)
+
+        def has_lost_the_early_orders() -> bool:
+            self.order(node, 1, 2)
+            return node.sql("SELECT min(cents) FROM orders") == [(2,)]
+
+        until(has_lost_the_early_orders)
+        node.sql("ALTER STREAM orders SET (retention = '30 days')")
+        self.order(node, 1, 100, second=200)
+
+        # If the machine has paused after all, the last order has expired in both columns.
+        self.replace(node, v=idle(MOST))
+        last = f"FROM v WHERE w = to_timestamp({START + 180})"
+        self.assert_rows(node, f"SELECT n, most {last} AND most IS DISTINCT FROM 100")
+
     def test_a_temporal_join_gives_a_new_measure_the_rows_of_its_time(self) -> None:
         source = "orders o JOIN shops FOR SYSTEM_TIME AS OF o._appended_at s ON o.shop = s.shop"
         [node] = self.start(1, v=regions(source=source))

@@ -157,6 +157,13 @@ impl Gate {
             let key = (node, partitions.value(log[0]).cast_unsigned());
             let mut known = marks.partition(self, key);
             let handover = self.handover.0.get(&key.1);
+
+            // A gate that has missed the first events must not take them for a silence.
+            let offset = offsets.value(log[0]).cast_unsigned();
+            let is_before_handover = handover.is_some_and(|(first, _)| offset < first.0);
+            if is_before_handover && offset != 0 && !marks.partitions.contains_key(&key) {
+                known.appended_at = Time(appended.value(log[0]));
+            }
             for &row in log {
                 if let Some((first, older)) = handover
                     && first.0 <= offsets.value(row).cast_unsigned()
