@@ -228,6 +228,50 @@ class Horizons(LongLivedCase):
         self.assertEqual(self.rows(f"SELECT coalesce(sum(n), 0) FROM windows {hers}"), in_time)
 
 
+class AddedMeasures(LongLivedCase):
+    def add_measures(self, views: dict[str, str], added: str) -> None:
+        for name, rest in views.items():
+            self.node.sql(f"CREATE OR REPLACE MATERIALIZED VIEW {name} {rest.format(added)}")
+        until(lambda: not any(row[7] for row in self.node.sql("SHOW VIEWS")))
+
+    def test_she_leaves_the_old_columns_and_the_new_ones(self) -> None:
+        totals = "SELECT customer, count(*) AS n {0}"
+        start = "tumble(at, INTERVAL '10 minutes') AS start"
+        views = {
+            "joined": f"AS {totals} FROM orders JOIN prices USING (item) GROUP BY 1",
+            "priced": f"AS {totals} FROM {PRICED.format('orders')} GROUP BY 1",
+            "recent": f"AS {totals} FROM orders WHERE at > now() - INTERVAL '3 days' GROUP BY 1",
+            "windows": f"{RETAINED} AS {totals}, {start} FROM orders GROUP BY customer, start",
+        }
+        node = self.start(*PRICES)
+        for name, rest in views.items():
+            node.sql(f"CREATE MATERIALIZED VIEW {name} {rest.format('')}")
+            self.rows(f"TABLE {name}")
+        self.add("orders", ANN, 0)
+        self.add("orders", "bob", 1)
+        self.expire()
+        self.add("orders", ANN, 2, 700)
+        self.add("orders", "bob", 3, 300)
+        node.sql("ALTER STREAM orders RENAME COLUMN cents TO amount")
+        self.add_measures(views, ", max(amount) AS most")
+
+        node.sql(ERASE)
+        for name in views:
+            rows = self.rows(f"SELECT customer, n, most FROM {name}")
+            self.assertEqual(rows, [("bob", 2, 300)], name)
+        self.assert_her_name_leaves_the_disk()
+
+        # The next measure does not bring her back, and she can be erased again.
+        self.add("orders", ANN, 4, 5)
+        self.add_measures(views, ", max(amount) AS most, min(amount) AS least")
+        for name in views:
+            rows = self.rows(f"SELECT customer, n, most, least FROM {name}")
+            self.assertCountEqual(rows, [(ANN, 1, 5, 5), ("bob", 2, 300, 300)], name)
+        node.sql(ERASE)
+        for name in views:
+            self.assertEqual(self.rows(f"SELECT customer, n FROM {name}"), [("bob", 2)], name)
+
+
 class Unions(LongLivedCase):
     def test_she_keeps_only_the_rows_of_retained_events(self) -> None:
         both = "SELECT customer, cents FROM orders UNION ALL SELECT customer, -cents FROM refunds"
