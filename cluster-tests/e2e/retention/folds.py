@@ -48,10 +48,13 @@ class FoldCase(unittest.TestCase):
         at = f"now() - INTERVAL '{days_ago} days'"
         node.sql(f"INSERT INTO orders VALUES ('{customer}', {cents // 100}, {cents}, {at})")
 
-    def has_expired(self, node: Node) -> bool:
-        # Retention waits for the state of folds to be flushed, which the drop of a view does.
+    def flush_folds(self, node: Node) -> None:
+        """Retention waits for the state of folds to be flushed, which the drop of a view does."""
         node.sql("CREATE MATERIALIZED VIEW IF NOT EXISTS passing AS SELECT count(*) FROM idle")
         node.sql("DROP MATERIALIZED VIEW passing")
+
+    def has_expired(self, node: Node) -> bool:
+        self.flush_folds(node)
         return node.sql("SELECT count(*) FROM orders") == [(0,)]
 
     def assert_view(self, node: Node, view: str, *rows: tuple[Any, ...]) -> None:

@@ -12,6 +12,11 @@ async fn state_outlives_its_events_and_its_nodes() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_state_of_folds_moves_with_its_partition() -> Result<()> {
+    run(&["unittest", "retention.test_moves"]).await
+}
+
+#[tokio::test]
 async fn backups_and_recoveries_keep_the_state() -> Result<()> {
     run(&["unittest", "retention.test_backups"]).await
 }

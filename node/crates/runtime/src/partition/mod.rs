@@ -9,6 +9,7 @@ mod boundaries;
 mod closing;
 pub mod forward;
 mod handle;
+mod handover;
 mod holds;
 mod load;
 mod local;
@@ -46,6 +47,7 @@ use crate::meta::MetaLink;
 use crate::peer::Peers;
 use crate::replication::effects::{PersistedNotice, ReplicaShell, StepResult};
 use crate::replication::inbox::{Deliver, PeerUnreachable, StepDown};
+use crate::view::Views;
 
 pub use self::append::{Append, Origin, Permit};
 pub use self::backup::sealed_for_backup;
@@ -133,6 +135,8 @@ pub struct PartitionActorArgs {
     pub shell: ReplicaShell<Partition>,
     /// Its tail and segments.
     pub log: Arc<PartitionLog>,
+    /// The views of this node, some of which may fold it.
+    pub views: Arc<Views>,
     /// Seals and merges segments.
     pub segments: SegmentWriter,
     /// The store's metrics.
@@ -161,6 +165,7 @@ pub struct PartitionActor {
     released: Recipient<Released>,
     shell: ReplicaShell<Partition>,
     log: Arc<PartitionLog>,
+    views: Arc<Views>,
     backups: backup::Backups,
     sealing: seal::Sealing,
     appends: append::Appends,
@@ -212,6 +217,7 @@ impl PartitionActor {
             released: parts.released,
             shell: parts.shell,
             log: parts.log,
+            views: parts.views,
             backups: backup::Backups::default(),
             sealing: seal::Sealing::new(parts.segments, parts.store, parts.limits),
             appends: append::Appends::default(),

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
 use super::PartitionActor;
+use super::handover::Handover;
 use crate::meta::MetaLink;
 use crate::replication::snapshot_fetch::{FetchError, FetchedCheckpoint, fetch};
 
@@ -49,6 +50,7 @@ pub struct PlacementState {
     staged: Option<Staged>,
     /// Callers that wait for this replica to give up leadership.
     pub(super) stepping_down: Vec<oneshot::Sender<()>>,
+    pub(super) handover: Handover,
 }
 
 impl PlacementState {
@@ -63,6 +65,7 @@ impl PlacementState {
             fetching,
             staged,
             stepping_down,
+            handover: Handover::Idle,
         }
     }
 
@@ -168,7 +171,13 @@ impl PartitionActor {
         let next = self.shell.next_input(&goal, &mut self.requests);
         // A replica that is stepping down takes no steps that could reclaim leadership.
         if let Some(input) = next.filter(|_| self.place.stepping_down.is_empty()) {
-            self.step(input, ctx);
+            let may_step = match &input {
+                Input::ChangeMembers { members, .. } => self.may_hand_over(&members.voters, ctx),
+                _ => true,
+            };
+            if may_step {
+                self.step(input, ctx);
+            }
         }
         let members = self.shell.members();
         // A departing node stays in the catalog until it has also left the group.

@@ -60,6 +60,8 @@ pub enum ViewSelection {
     },
     /// All groups, for comparing them with the log.
     Audit,
+    /// No groups. The read fails unless the state up to `at_least` would survive a crash.
+    Durable,
 }
 
 /// The response from a remote view partition.
@@ -217,6 +219,7 @@ pub fn request(read: &ViewReadRequest) -> proto::ReadViewRequest {
         }
         ViewSelection::News { since } => Ask::News(since.0),
         ViewSelection::Audit => Ask::Audit(true),
+        ViewSelection::Durable => Ask::Keys(keys_to_wire(&Keys::These(Vec::new()))),
     };
     proto::ReadViewRequest {
         to: None,
@@ -225,6 +228,7 @@ pub fn request(read: &ViewReadRequest) -> proto::ReadViewRequest {
         at_least: read.at_least.0,
         ask: Some(ask),
         further: Vec::new(),
+        durable: matches!(read.ask, ViewSelection::Durable),
     }
 }
 

@@ -40,6 +40,7 @@ use crate::partition::{
 use crate::peer::Peers;
 use crate::replication::effects::{PersistedNotice, ReplicaIo, ReplicaShell};
 use crate::replication::inbox::Inbox;
+use crate::view::Views;
 
 pub use self::threads::PartitionThreads;
 pub use self::views::{RunningViews, StopViews, ViewThread};
@@ -377,6 +378,7 @@ impl Supervisor {
             files: self.store.clone(),
             replica,
             log: log.clone(),
+            views: Arc::clone(&self.views.served),
             ways: thread.ways.clone(),
             segments: self.segments.clone(),
             store: self.store.metrics(),
@@ -451,6 +453,7 @@ struct ActorSeed {
     files: Arc<Store>,
     replica: Replica<Partition>,
     log: Arc<PartitionLog>,
+    views: Arc<Views>,
     ways: ReplicaIo,
     segments: SegmentWriter,
     store: Arc<StoreMetrics>,
@@ -478,6 +481,7 @@ impl ActorSeed {
             shell: ReplicaShell::new(self.group, self.replica, self.ways, notice)
                 .telling(self.alone),
             log: self.log,
+            views: self.views,
             segments: self.segments,
             store: self.store,
             limits: self.limits,

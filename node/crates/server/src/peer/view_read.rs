@@ -166,16 +166,25 @@ pub(crate) async fn serve(
     read_request: ViewReadRequest,
     parts: &Sender,
 ) -> Result<(), String> {
-    let reached = tokio::time::timeout(FOLDED_MAX, part.reach(read_request.at_least)).await;
-    reached
-        .map_err(|_| format!("it is behind offset {}", read_request.at_least))?
-        .map_err(|error| error.to_string())?;
+    // A parked view has its checkpoint too, and must not hold up the move of a replica.
+    if !matches!(read_request.ask, ViewSelection::Durable) {
+        let reached = tokio::time::timeout(FOLDED_MAX, part.reach(read_request.at_least)).await;
+        reached
+            .map_err(|_| format!("it is behind offset {}", read_request.at_least))?
+            .map_err(|error| error.to_string())?;
+    }
     if let ViewSelection::News { since } = read_request.ask {
         // On timeout, the response reports the current offset.
         let _ = tokio::time::timeout(LONG_POLL_MAX, part.reach(since.advance(1))).await;
     }
+    let at_least = read_request.at_least;
     let (parts, ask) = (parts.clone(), read_request.ask);
     let sent = tokio::task::spawn_blocking(move || {
+        if matches!(ask, ViewSelection::Durable)
+            && !part.stored().flush_to(at_least).map_err(|error| error.to_string())?
+        {
+            return Err(format!("its checkpoint is behind offset {at_least}"));
+        }
         let (head, collected) = read_partition(&part, &ask)?;
 
         send_all(with_boundary(head, &log)?, collected, &parts);
@@ -194,7 +203,7 @@ fn read_partition(
     let mut head = head_of(&part.progress());
     let mut groups = merge()?;
     match ask {
-        ViewSelection::News { .. } => {}
+        ViewSelection::News { .. } | ViewSelection::Durable => {}
         ViewSelection::Groups(keys) => {
             let read = part.read(keys, &mut groups).map_err(|error| error.to_string())?;
             head = proto::ViewHead { watermark: head.watermark, ..head_of(&read) };
@@ -250,6 +259,7 @@ fn send_all(head: proto::ViewHead, collected: Collected, parts: &Sender) {
 pub(crate) fn read_request(request: proto::ReadViewRequest) -> Result<ViewReadRequest, Status> {
     let unknown = || Status::invalid_argument("unknown kind of view read");
     let ask = match request.ask.ok_or_else(unknown)? {
+        Ask::Keys(_) if request.durable => ViewSelection::Durable,
         Ask::Keys(keys) => ViewSelection::Groups(keys_of_wire(keys).ok_or_else(unknown)?),
         Ask::Changed(changed) => ViewSelection::Changed {
             since: Offset(changed.since),

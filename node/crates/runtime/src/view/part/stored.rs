@@ -35,6 +35,24 @@ impl StoredPart {
         Ok(row.map(|row| StoredProgress::of(&row).map_or(Offset::ZERO, |stored| stored.next)))
     }
 
+    /// Returns true if the checkpoint includes the events before `end`, and makes sure that it
+    /// would do so after a crash. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be read or flushed.
+    pub fn flush_to(&self, end: Offset) -> Result<bool, StoreError> {
+        if Some(end) <= self.durable_next()? {
+            return Ok(true);
+        }
+        let row = self.states.row(self.place)?;
+        let has_events =
+            row.is_some_and(|row| StoredProgress::of(&row).is_ok_and(|it| end <= it.next));
+        if has_events {
+            self.states.flush()?;
+        }
+        Ok(has_events)
+    }
+
     /// Begins to make the checkpoint durable, unless the store was flushed recently. May block.
     pub(crate) fn flush_if_due(&self) {
         if let Err(error) = self.states.flush_if_due() {

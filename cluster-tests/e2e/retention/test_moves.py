@@ -1,0 +1,62 @@
+"""The state of folds outlives their events when the replicas of a partition move."""
+
+from functools import partial
+
+from federation.servers import Node, until
+
+from .case import FLAGS
+from .folds import ANN, FoldCase
+
+SCHEMA = """
+CREATE STREAM visits (id INT) WITH (partitions = 1, retention = '1 second');
+CREATE MATERIALIZED VIEW total AS SELECT count(*) AS n FROM visits;
+INSERT INTO visits SELECT value FROM generate_series(1, 2000)
+"""
+
+# A node with this flag stops folding at offset 1,000, which stands for an import that takes long.
+STALL = "--inject-view-panic=total"
+
+
+class Moves(FoldCase):
+    def test_the_only_voter_stays_until_its_successor_has_the_state(self) -> None:
+        [old] = self.start(1)
+        new = self.enterContext(Node("--name=m0", *FLAGS, STALL, seed=old))
+
+        # A drained node gets a learner of each partition, so the old node is the owner.
+        old.run("node", "drain", "m0")
+        for statement in SCHEMA.split(";"):
+            old.sql(statement)
+        until(lambda: "the view is parked" in new.output())
+        until(partial(self.has_no_visits, old))
+        old.run("node", "activate", "m0")
+
+        with self.assertRaises(AssertionError):
+            new.run("node", "decommission", "n0", "--wait=6")
+        self.assert_rows(new, "SELECT count(*) FROM system.nodes", (2,))
+
+        # The move ends once the successor can get the state, which then survives a crash.
+        new.flags.remove(STALL)
+        new.kill()
+        new.start()
+        until(partial(self.assert_rows, new, "SELECT count(*) FROM system.nodes", (1,)))
+        old.kill()
+        new.kill()
+        new.start()
+        self.assert_view(new, "total", (2000,))
+        self.assert_view(new, "lifetime", (ANN, 2, 1000), ("bob", 2, 1000), ("cy", 1, 900))
+
+    def test_a_parked_view_moves_with_its_history(self) -> None:
+        query = "SELECT sum(9 / item)::BIGINT AS q FROM orders WHERE cents <> 100"
+        [old] = self.start(1, parks=f"WITH (on_error = 'park') AS {query}")
+        self.order(old, "dan", 0)
+        until(lambda: old.sql("SELECT 1 FROM system.views WHERE state LIKE 'parked%'") != [])
+
+        new = self.enterContext(Node("--name=m0", *FLAGS, seed=old))
+        new.run("node", "decommission", "n0", "--wait=60")
+        old.kill()
+        new.sql("DELETE FROM orders WHERE customer = 'dan'")
+        self.assert_view(new, "parks", (3,))
+
+    def has_no_visits(self, node: Node) -> bool:
+        self.flush_folds(node)
+        return node.sql("SELECT count(*) FROM visits") == [(0,)]
