@@ -197,6 +197,13 @@ class Conditions(Case):
             page = self.page(name, where, parameters=json.dumps([odd, -3, True]))
             self.assertEqual([row["id"] for row in page.rows()], [5])
 
+    def test_a_number_keeps_its_digits(self) -> None:
+        # The nearest floating-point value is 9.
+        bound = "9.0000000000000001"
+        written = self.page("t", f"n < {bound}").batch()
+        self.assertEqual(len(written), 4)
+        self.assertCountEqual(self.page("t", "n < $1", parameters=f"[ {bound} ]").batch(), written)
+
     def test_a_bad_condition_is_refused_with_its_cause(self) -> None:
         for where, parameters, cause in [
             ("id = $2", "[1]", "no value was given for $2"),

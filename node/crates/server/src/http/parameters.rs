@@ -2,7 +2,7 @@
 
 use alluvium_query::Literal;
 use axum::http::StatusCode;
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 use super::failure::Failure;
 
@@ -16,13 +16,20 @@ pub(super) fn parse(text: &str) -> Result<Vec<Literal>, Failure> {
                     as [\"acme\", 7]";
         Failure::new(StatusCode::BAD_REQUEST, "22023", text.to_owned())
     };
-    let values: Vec<Value> = serde_json::from_str(text).map_err(|_| invalid())?;
-    let literals = values.into_iter().map(|value| match value {
-        Value::Null => Ok(Literal::Null),
-        Value::Bool(value) => Ok(Literal::Boolean(value)),
-        Value::Number(number) => Ok(Literal::Number(number.to_string())),
-        Value::String(text) => Ok(Literal::Text(text)),
-        Value::Array(_) | Value::Object(_) => Err(invalid()),
-    });
-    literals.collect()
+    let values: Vec<&RawValue> = serde_json::from_str(text).map_err(|_| invalid())?;
+    values.into_iter().map(|value| literal(value.get()).ok_or_else(invalid)).collect()
+}
+
+/// Converts a valid JSON value, unless it is an array or an object.
+fn literal(json: &str) -> Option<Literal> {
+    match json {
+        "null" => Some(Literal::Null),
+        "true" => Some(Literal::Boolean(true)),
+        "false" => Some(Literal::Boolean(false)),
+        // A number keeps its digits, which a floating-point value would round.
+        _ if json.starts_with(|first: char| first == '-' || first.is_ascii_digit()) => {
+            Some(Literal::Number(json.to_owned()))
+        }
+        _ => serde_json::from_str(json).ok().map(Literal::Text),
+    }
 }
