@@ -204,6 +204,28 @@ class Conditions(Case):
         self.assertEqual(len(written), 4)
         self.assertCountEqual(self.page("t", "n < $1", parameters=f"[ {bound} ]").batch(), written)
 
+    def test_a_key_finds_the_values_that_are_equal_in_sql(self) -> None:
+        columns = "id INT, d NUMERIC(10, 2), at TIMESTAMPTZ, day DATE, span INTERVAL, s SMALLINT"
+        self.node.sql(f"""CREATE STREAM typed ({columns});
+            CREATE MATERIALIZED VIEW copied AS SELECT * FROM typed""")
+        self.addCleanup(self.node.sql, "DROP STREAM typed CASCADE PURGE")
+        row = "1.5, '2024-01-01 00:00+00', '2024-01-01', '1 day', 7"
+        self.node.sql(f"INSERT INTO typed VALUES (1, {row})")
+        conditions = [
+            "d = 1.500",
+            "at = '2024-01-01 02:00+02'",
+            "day = TIMESTAMP '2024-01-01 00:00'",
+            "span = INTERVAL '24 hours'",
+            "s IN (7.0, 70000)",
+            "s = '7' AND (d = 1.5 OR d IS NULL)",
+        ]
+        pages = {where: self.page("copied", where) for where in conditions}
+        for where, page in pages.items():
+            self.assertEqual([found["id"] for found in page.batch()], [1], where)
+        self.node.sql(f"INSERT INTO typed VALUES (2, {row})")
+        for where, page in pages.items():
+            self.assertEqual([found["id"] for found in page.rows()], [2], where)
+
     def test_a_bad_condition_is_refused_with_its_cause(self) -> None:
         for where, parameters, cause in [
             ("id = $2", "[1]", "no value was given for $2"),
