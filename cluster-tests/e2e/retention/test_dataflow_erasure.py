@@ -138,8 +138,11 @@ class DataflowErasure(unittest.TestCase):
     def test_a_view_that_cannot_follow_is_in_the_way(self) -> None:
         best = "AS SELECT customer, cents FROM orders ORDER BY cents DESC LIMIT 2"
         [node] = self.start(1, best=best)
+        without_events = node.error(ERASE)
+        self.assertIn('"best" keeps only the best rows', without_events)
+        self.assertIn("accept_history_loss", node.error("DELETE FROM orders"))
         self.order(node, ANN, 2, 700, is_kept=False)
-        self.assertIn('"best" keeps only the best rows', node.error(ERASE))
+        self.assertEqual(node.error(ERASE), without_events)
         self.assertIn("in a transaction", node.error(f"BEGIN; {ERASE}; COMMIT"))
         self.assert_rows(node, "TABLE best", (ANN, 900), (ANN, 800))
 
@@ -152,12 +155,23 @@ class DataflowErasure(unittest.TestCase):
     def test_a_transaction_does_not_pretend_to_erase_expired_events(self) -> None:
         [node] = self.start(1)
         self.assertIn("outside a transaction", node.error(f"BEGIN; {ERASE}; COMMIT"))
+
+        # Not every view can find its rows by `id`.
+        self.assertIn("accept_history_loss", node.error("DELETE FROM orders WHERE id = 1"))
+        for name in VIEWS.keys() - {"large"}:
+            node.sql(f"DROP MATERIALIZED VIEW {name}")
         node.sql("DELETE FROM orders WHERE id = 1 AND customer IN ('nobody', 'bob')")
         self.assert_rows(node, f"SELECT id FROM large WHERE customer = '{ANN}'", (1,), (2,))
 
         # An integer is compared with a wider constant, and still names a key.
         node.sql("DELETE FROM orders WHERE id = 1")
         self.assert_rows(node, f"SELECT id FROM large WHERE customer = '{ANN}'", (2,))
+
+    def test_a_view_without_a_history_is_not_in_the_way(self) -> None:
+        best = "AS SELECT customer, cents FROM kept ORDER BY cents DESC LIMIT 2"
+        [node] = self.start(1, best=f"WITH (dataflow = true) {best}")
+        node.sql(f"DELETE FROM kept WHERE customer = '{ANN}'")
+        self.assert_rows(node, "TABLE best", ("bob", 300), ("cy", 200))
 
     def test_a_fold_that_stays_is_not_in_the_way(self) -> None:
         counts = "AS SELECT count(*) AS n FROM orders"

@@ -83,14 +83,10 @@ pub(crate) async fn plan(
             effect_on(&dataflow, stream.id, condition.as_ref(), keys.is_some())
                 .map_err(str::to_owned)
         };
-        let effect = match effect.map_err(|obstacle| format!("view \"{name}\" {obstacle}")) {
-            Ok(effect) => effect,
-            Err(obstacle) if must_follow => return Err(refusal(name, &obstacle)),
-            Err(obstacle) => {
-                plan.notices.push(obstacle);
-                continue;
-            }
-        };
+
+        // The history may have rows to erase even if the statement has found no event.
+        let effect =
+            effect.map_err(|obstacle| refusal(name, &format!("view \"{name}\" {obstacle}")))?;
         plan.notices.extend(effect.notices(name));
         if !must_follow && effect.erased.is_empty() {
             continue;
