@@ -271,6 +271,17 @@ class AddedMeasures(LongLivedCase):
         for name in views:
             self.assertEqual(self.rows(f"SELECT customer, n FROM {name}"), [("bob", 2)], name)
 
+    def test_a_refusal_says_what_can_be_kept(self) -> None:
+        totals = "AS SELECT customer, count(*) FROM {0} JOIN prices USING (item) {1} GROUP BY 1"
+        node = self.start(*PRICES, joined=totals.format("{0}", ""))
+        self.order("bob", 0)
+        self.expire()
+        changed = totals.format("orders", "WHERE cents > 0")
+        refusal = node.error(f"CREATE OR REPLACE MATERIALIZED VIEW joined {changed}")
+        self.assertIn("start from the query in SHOW VIEWS", refusal)
+        self.assertIn("accept_history_loss", refusal)
+        self.assert_twins()
+
 
 class Unions(LongLivedCase):
     def test_she_keeps_only_the_rows_of_retained_events(self) -> None:

@@ -118,6 +118,10 @@ pub(crate) async fn check_replacement(
     } else {
         Likeness::Different
     };
+    let is_changed = !matches!(likeness, Likeness::Identical);
+    if view.definition.options.dataflow && is_changed && loss == HistoryLoss::Refused {
+        return Err(lost.of(view).dataflow_refusal());
+    }
     lost.of(view).replace(likeness, loss)
 }
 
@@ -203,11 +207,7 @@ impl Deleted<'_> {
 
     /// Returns the notice that states the loss, or the refusal.
     fn lose(self, loss: HistoryLoss) -> Result<String, SqlError> {
-        let Deleted { view, stream, events, .. } = self;
-        let cause = format!(
-            "retention has deleted {events} of the events of \"{stream}\" that view \"{view}\" \
-             includes"
-        );
+        let cause = self.cause();
         match loss {
             HistoryLoss::Accepted => Ok(format!("{cause}; its new generation omits them")),
             HistoryLoss::Refused => Err(SqlError::invalid(format!(
@@ -215,6 +215,25 @@ impl Deleted<'_> {
                  or add WITH (accept_history_loss = true)"
             ))),
         }
+    }
+
+    /// Returns the refusal of a replacement that cannot inherit the state of a dataflow.
+    fn dataflow_refusal(self) -> SqlError {
+        SqlError::invalid(format!(
+            "{}, and a new generation would omit them. A replacement can keep them only if it \
+             keeps the options, FROM, WHERE, GROUP BY and every aggregate: start from the query in \
+             SHOW VIEWS, which a rename may have rewritten. Otherwise keep this view and create \
+             another, or add WITH (accept_history_loss = true)",
+            self.cause()
+        ))
+    }
+
+    fn cause(self) -> String {
+        let Deleted { view, stream, events, .. } = self;
+        format!(
+            "retention has deleted {events} of the events of \"{stream}\" that view \"{view}\" \
+             includes"
+        )
     }
 }
 
