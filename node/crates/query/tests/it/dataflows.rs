@@ -164,6 +164,21 @@ async fn a_materialized_view_over_a_plain_view_is_maintained() {
 }
 
 #[tokio::test]
+async fn totals_at_read_time_warn_of_the_retention_below_them() {
+    let world = World::new();
+    let script = "CREATE STREAM e (c TEXT, at TIMESTAMPTZ NOT NULL)
+        WITH (partitions = 1, event_time = 'at');
+        CREATE MATERIALIZED VIEW minutes WITH (dataflow = true, retention = '1 hour') AS
+        SELECT tumble(at, INTERVAL '1 minute') AS began, count(*) AS n FROM e GROUP BY 1";
+    world.script(script).await;
+    for (view, warns) in [("at_read", true), ("stored WITH (dataflow = true)", false)] {
+        let sql = format!("CREATE MATERIALIZED VIEW v_{view} AS SELECT sum(n) AS n FROM minutes");
+        let said = notices(&world, &sql).await.join("\n");
+        assert_eq!(said.contains("only the rows that \"minutes\" retains"), warns, "{said}");
+    }
+}
+
+#[tokio::test]
 async fn damaged_state_is_found_and_built_again() {
     let world = shop().await;
     let rows = world.rows("TABLE best").await;

@@ -47,6 +47,29 @@ pub(super) fn compile(
     }))
 }
 
+/// Returns a notice for each view with a retention whose rows a materialized view gets at read
+/// time.
+pub(super) fn retention_notices(
+    definition: &ViewDefinition,
+    compiled: &CompiledView,
+    views: &ViewCatalog,
+) -> Vec<String> {
+    let mut notices = Vec::new();
+    if !definition.materialized || compiled.dataflow.is_some() {
+        return notices;
+    }
+    for name in below(&compiled.reads, views, |view| !view.has_state()) {
+        if views.get(name).is_some_and(|it| it.current.definition.options.retention.is_some()) {
+            notices.push(format!(
+                "view \"{}\" reads \"{name}\" at read time, so it shows only the rows that \
+                 \"{name}\" retains, and loses those that its retention drops",
+                definition.name
+            ));
+        }
+    }
+    notices
+}
+
 /// Returns true if reading these relations scans a stream or table, and not only stored views.
 fn scans_events(reads: &[String], views: &ViewCatalog) -> bool {
     below(reads, views, |view| !view.has_state()).iter().any(|name| !views.contains_key(*name))

@@ -122,6 +122,7 @@ pub(crate) async fn create_view(
     definition.options.dataflow = compiled.dataflow.is_some();
     done.notices.extend(cost_notice(&definition, &compiled)?);
     done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.growth_notice(&name)));
+    done.notices.extend(maintenance::retention_notices(&definition, &compiled, &views));
     done.notices.extend(finality_notice(&definition, &compiled));
     done.notices.extend(compiled.dataflow.iter().flat_map(|plan| temporal_readers::notices(plan)));
     if compiled.is_outdated {
