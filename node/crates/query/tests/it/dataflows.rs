@@ -179,6 +179,21 @@ async fn totals_at_read_time_warn_of_the_retention_below_them() {
 }
 
 #[tokio::test]
+async fn emit_final_hides_an_open_window_only_in_a_dataflow() {
+    let world = World::new();
+    let script = "CREATE STREAM e (c TEXT, at TIMESTAMPTZ NOT NULL)
+        WITH (partitions = 1, event_time = 'at');
+        INSERT INTO e VALUES ('ann', '2020-01-01T00:10:00Z')";
+    world.script(script).await;
+    let query = "SELECT window_start, count(*) AS n FROM TUMBLE(e, at, INTERVAL '1 hour')
+        GROUP BY 1 EMIT FINAL AFTER '1 minute'";
+    world.csv(&format!("CREATE MATERIALIZED VIEW folded AS {query}")).await;
+    world.csv(&format!("CREATE MATERIALIZED VIEW held WITH (dataflow = true) AS {query}")).await;
+    assert_eq!(world.rows("SELECT count(*) FROM folded").await, "1\n");
+    assert_eq!(world.rows("SELECT count(*) FROM held").await, "0\n");
+}
+
+#[tokio::test]
 async fn damaged_state_is_found_and_built_again() {
     let world = shop().await;
     let rows = world.rows("TABLE best").await;
