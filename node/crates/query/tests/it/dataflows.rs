@@ -194,6 +194,18 @@ async fn emit_final_hides_an_open_window_only_in_a_dataflow() {
 }
 
 #[tokio::test]
+async fn a_view_that_cannot_be_a_dataflow_is_not_told_to_become_one() {
+    let world = World::new();
+    let script = "CREATE STREAM e (c TEXT, at TIMESTAMPTZ);
+        CREATE VIEW pa AS SELECT *, now() - at AS age FROM e";
+    world.script(script).await;
+    let view = "CREATE MATERIALIZED VIEW m AS SELECT c, max(age) FROM pa GROUP BY 1";
+    let said = notices(&world, view).await.join("\n");
+    assert!(said.contains("cannot be maintained"), "{said}");
+    assert!(!said.contains("maintains that part too"), "{said}");
+}
+
+#[tokio::test]
 async fn damaged_state_is_found_and_built_again() {
     let world = shop().await;
     let rows = world.rows("TABLE best").await;

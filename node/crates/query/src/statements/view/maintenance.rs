@@ -30,8 +30,7 @@ pub(super) fn compile(
         Ok::<_, SqlError>(compiled)
     };
     let compiled = compile(definition)?;
-    let has_state = compiled.maintained.is_some() || compiled.dataflow.is_some();
-    if !definition.materialized || has_state || !scans_events(&compiled.reads, views) {
+    if !scans_at_each_read(definition, &compiled, views) {
         return Ok(compiled);
     }
 
@@ -45,6 +44,17 @@ pub(super) fn compile(
         ));
         compiled
     }))
+}
+
+/// Returns true for a materialized view that stores nothing and scans events. [`compile`] returns
+/// such a view only if it cannot be a dataflow.
+pub(super) fn scans_at_each_read(
+    definition: &ViewDefinition,
+    compiled: &CompiledView,
+    views: &ViewCatalog,
+) -> bool {
+    let has_state = compiled.maintained.is_some() || compiled.dataflow.is_some();
+    definition.materialized && !has_state && scans_events(&compiled.reads, views)
 }
 
 /// Returns a notice for each view with a retention whose rows a materialized view gets at read

@@ -120,7 +120,9 @@ pub(crate) async fn create_view(
     definition.reads = compiled.reads.clone();
     definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
     definition.options.dataflow = compiled.dataflow.is_some();
-    done.notices.extend(cost_notice(&definition, &compiled)?);
+    if !maintenance::scans_at_each_read(&definition, &compiled, &views) {
+        done.notices.extend(cost_notice(&definition, &compiled)?);
+    }
     done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.growth_notice(&name)));
     done.notices.extend(maintenance::retention_notices(&definition, &compiled, &views));
     done.notices.extend(finality_notice(&definition, &compiled));
