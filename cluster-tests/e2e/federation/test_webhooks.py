@@ -5,6 +5,9 @@ import hashlib
 import hmac
 import shutil
 import time
+from contextlib import suppress
+
+import pyarrow.parquet
 
 from .case import Case
 from .receiver import Receiver
@@ -18,6 +21,19 @@ LEDGERS = "SELECT name FROM system.streams WHERE name LIKE 'alluvium_sink_%'"
 def signature(key, request):
     signed = f"{request.id}.{request.headers['webhook-timestamp']}.".encode() + request.body
     return "v1," + base64.b64encode(hmac.digest(key, signed, hashlib.sha256)).decode()
+
+
+def is_on_disk(node, text):
+    """Returns true if a file has the text. Parquet files are compressed, so they are decoded."""
+    for path in node.folder.glob("data/**/*"):
+        with suppress(FileNotFoundError, IsADirectoryError):
+            content = path.read_bytes()
+            if content.startswith(b"PAR1") and content.endswith(b"PAR1"):
+                rows = pyarrow.parquet.ParquetFile(pyarrow.BufferReader(content)).read()
+                content = str(rows.to_pydict()).encode()
+            if text.encode() in content:
+                return True
+    return False
 
 
 class Webhooks(Case):
@@ -172,6 +188,34 @@ class Webhooks(Case):
         self.add(3, 9)
         self.node.sql("RESUME SINK alerts")
         self.await_numbers(range(10))
+
+    def test_an_erased_value_leaves_the_files_of_the_ledgers(self):
+        node, secret = self.node, "Ann-Quixley-7Zw"
+        node.sql(f"INSERT INTO events VALUES (1, '{secret}'), (2, 'bob')")
+        node.sql("CREATE MATERIALIZED VIEW big AS SELECT n, note FROM events WHERE n > 0")
+        node.sql(self.sink("alerts", "events"))
+        node.sql(self.sink("big", "big"))
+        told = [("upsert", 1, secret), ("upsert", 2, "bob")]
+        self.await_numbers([1, 2])
+        self.await_changes("big", told)
+        until(lambda: is_on_disk(node, secret))
+        node.sql("DELETE FROM events WHERE n = 1")
+        told.append(("remove", 1, secret))
+        self.await_changes("big", told)
+
+        # The documented bound follows from the history. A shorter one spares the test that wait.
+        for (ledger,) in node.sql(LEDGERS):
+            [shown] = node.sql(f"SHOW CREATE TABLE {ledger}")
+            self.assertIn("history = '30 seconds'", shown[-1])
+            node.sql(f"ALTER TABLE {ledger} SET (history = '1 second')")
+        until(lambda: not is_on_disk(node, secret))
+
+        # The compacted ledgers still know what the endpoint has been told.
+        node.kill()
+        node.start()
+        node.sql("INSERT INTO events VALUES (3, 'cy')")
+        self.await_numbers([1, 2, 3])
+        self.await_changes("big", [*told, ("upsert", 3, "cy")])
 
     def test_only_the_owner_sees_the_path(self):
         admin = {"user": "admin", "password": "a long password"}

@@ -18,6 +18,12 @@ use crate::append::Input;
 use crate::connector::source::writer::{Writer, sink_producer};
 use crate::connector::task::{Result, Task, TaskError};
 
+/// The table's `history`, which bounds how long delivered requests and removed rows stay on disk.
+///
+/// The sink reads only the present entries, so any length is correct. But each compaction copies
+/// all entries and rewrites the node's Raft log, which is too costly to do every few seconds.
+const HISTORY: &str = "30 seconds";
+
 /// The entries of a ledger, by name.
 pub(super) type Entries = BTreeMap<String, Entry>;
 
@@ -70,7 +76,7 @@ impl Ledger {
         let engine = task.node.statements.engine(&Caller::Unrestricted);
         let create = format!(
             "CREATE TABLE IF NOT EXISTS {table} (name TEXT PRIMARY KEY, state TEXT) \
-             WITH (partitions = 1, history = '10 minutes')"
+             WITH (partitions = 1, history = '{HISTORY}')"
         );
         engine.run(&create, Freshness::Linearizable).await?;
         if task.node.cluster.known().access.owner(&table).is_some() {
