@@ -217,6 +217,29 @@ class Webhooks(Case):
         self.await_numbers([1, 2, 3])
         self.await_changes("big", [*told, ("upsert", 3, "cy")])
 
+    def test_a_new_generation_of_the_view_is_no_error(self):
+        node = self.node
+        self.add(1, 4)
+        node.sql("CREATE MATERIALIZED VIEW big AS SELECT n FROM events WHERE n > 0")
+        node.sql("CREATE MATERIALIZED VIEW counts AS SELECT n, count(*) FROM events GROUP BY n")
+        told = {
+            "big": [("upsert", n) for n in range(1, 5)],
+            "counts": [("upsert", n, 1) for n in range(1, 5)],
+        }
+        for name, changes in told.items():
+            node.sql(self.sink(name, name))
+            self.await_changes(name, changes)
+        for n in range(1, 4):
+            node.sql(f"DELETE FROM events WHERE n = {n}")
+            told["big"].append(("remove", n))
+            told["counts"].append(("remove", n, 1))
+            for name, changes in told.items():
+                self.await_changes(name, changes)
+
+        # An error is never cleared, so none has been recorded if none shows in the end.
+        until(lambda: node.sql("SELECT DISTINCT state FROM system.sinks") == [("running",)])
+        self.assertEqual([node.status("sink", name)[1] for name in told], ["", ""])
+
     def test_only_the_owner_sees_the_path(self):
         admin = {"user": "admin", "password": "a long password"}
         password = self.directory() / "admin"

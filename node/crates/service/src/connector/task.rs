@@ -126,8 +126,11 @@ impl Task {
         let mut backoff = BACKOFF_MIN;
         loop {
             let attempt = Stopwatch::start();
-            if let Err(error) = Box::pin(self.attempt()).await {
-                self.fail(&error.to_string());
+            match Box::pin(self.attempt()).await {
+                Ok(()) => {}
+                // The next attempt follows the view's new generation, or reports that it has none.
+                Err(TaskError::View(ViewAccessError::Ended { .. })) => self.behind(clock::now()),
+                Err(error) => self.fail(&error.to_string()),
             }
             backoff = if BACKOFF_MAX < attempt.elapsed() { BACKOFF_MIN } else { backoff };
             tokio::time::sleep(backoff).await;
