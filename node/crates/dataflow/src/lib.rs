@@ -15,7 +15,8 @@
 //!    events that [`ranges`] chooses, and `state` writes the steps. [`step_size`] keeps them
 //!    within their memory, and [`permits`] admits them. `added_columns` keeps the state of a table
 //!    through `ADD COLUMN`, and `hot` keeps what steps use in memory. [`temporal`] orders the steps
-//!    of a temporal join, and `loads` gives it the commit time of a large `COPY`.
+//!    of a temporal join, and `loads` (with `load_ends`) gives it the commit time of a large
+//!    `COPY`.
 //! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers, whom [`routing`]
 //!    finds by key. A statement that reads a table together with views takes a [`fork`] of it.
 //! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
