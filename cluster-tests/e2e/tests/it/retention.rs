@@ -65,3 +65,8 @@ async fn windows_whose_events_are_gone_are_history() -> Result<()> {
 async fn large_rows_with_a_common_prefix_stay_within_the_budget() -> Result<()> {
     run(&["unittest", "retention.test_large_rows"]).await
 }
+
+#[tokio::test]
+async fn joins_deduplication_and_frames_have_level_state() -> Result<()> {
+    run(&["unittest", "retention.test_freeing"]).await
+}
