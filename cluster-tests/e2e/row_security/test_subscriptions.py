@@ -74,6 +74,15 @@ class Subscriptions(Case):
                 self.node.sql("DELETE FROM members; INSERT INTO t VALUES (5, 'a')")
                 self.assert_ends(changes)
 
+    def test_a_row_that_is_committed_with_the_end_of_a_membership_is_not_sent(self) -> None:
+        # The subscriber races with the commit, whose rows reach the two tables in turn.
+        for key in range(3, 43):
+            self.node.sql("DELETE FROM members; DELETE FROM t WHERE id > 2")
+            self.join("ann", "a")
+            changes = self.subscribe("t", MEMBER)
+            self.node.sql(f"BEGIN; DELETE FROM members; INSERT INTO t VALUES ({key}, 'a'); COMMIT")
+            self.assert_ends(changes)
+
     def test_an_idle_subscriber_learns_of_each_kind_of_change(self) -> None:
         for change in [
             "INSERT INTO members VALUES ('ann', 'b', NULL)",

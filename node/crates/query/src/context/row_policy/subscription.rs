@@ -6,11 +6,13 @@
 //!
 //! Invariant: a row passes only if the snapshot was found current after the row was read.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_core::stream::Frontier;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::names::table_of;
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_views::dataflow::conform;
 use arrow::array::{BooleanArray, RecordBatch};
@@ -98,6 +100,7 @@ impl SubscriptionFilter {
         async move {
             let verdicts = Box::pin(snapshot.evaluate(&self.filter, rows)).await?;
             if verdicts.values().count_set_bits() != 0 {
+                await_transactions(&self.filter).await?;
                 self.check_current().await?;
             }
             Ok(verdicts)
@@ -192,6 +195,33 @@ impl SubquerySnapshot {
     fn version(&self) -> Option<SourceVersion> {
         self.version.lock().clone()
     }
+}
+
+/// Waits until the subqueries' tables have every transaction that the subscribed rows may be from.
+///
+/// A transaction reaches its partitions one after another. A read of the subqueries alone could
+/// miss the end of a membership that was committed together with a row.
+async fn await_transactions(filter: &RowFilter) -> Result<(), SqlError> {
+    let host = &filter.engine.host;
+    let (catalog, views) = host.catalogs();
+
+    // Find the streams and tables below the subscribed relation and the subqueries.
+    let mut pending = Vec::from_iter(filter.condition.reads.iter().filter_map(table_of));
+    pending.push(filter.condition.table.clone());
+    let mut names = BTreeSet::new();
+    while let Some(name) = pending.pop() {
+        let view = views.get(&name);
+        if names.insert(name)
+            && let Some(view) = view
+        {
+            pending.extend(view.current.definition.reads.iter().cloned());
+        }
+    }
+    let streams = Vec::from_iter(names.iter().filter_map(|name| catalog.get(name)).cloned());
+
+    // One cut of them all has each transaction whole.
+    host.pin_together(&streams, &Freshness::Linearizable).await?;
+    Ok(())
 }
 
 async fn read_input(
