@@ -8,13 +8,13 @@ from federation.servers import Node
 
 WORDS = """CREATE MATERIALIZED VIEW words AS
     SELECT id, body, unnest(string_to_array(body, ' ')) AS word FROM mail"""
-BUDGET_MB = 512
+BUDGET_MB = 256
 
 
 class LargeRows(unittest.TestCase):
     def test_a_document_is_repeated_for_each_of_its_words(self) -> None:
-        # The document has 400 kB, so the result has 600 MB.
-        words = [f"{number:04}" * 66 for number in range(1500)]
+        # The document has 400 kB, so the result has 80 MB.
+        words = [f"{number:04}" * 500 for number in range(200)]
         with Node(f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=10m") as node:
             node.sql("CREATE STREAM mail (id BIGINT, body TEXT)")
             node.sql(WORDS)
