@@ -224,7 +224,10 @@ async fn groups_beyond_the_memory_of_views_stay_on_disk() {
     client.query(&view.create()).await.unwrap();
     let sql = "SELECT state_bytes, lag_events, groups FROM system.views WHERE view = 'by_id'";
     let (mut most, deadline) = (0, Instant::now() + FOLD_WAIT_MAX);
+    // Queries take precedence over a backfill, so they must leave it time.
+    let mut samples = tokio::time::interval(Duration::from_millis(10));
     loop {
+        samples.tick().await;
         let [bytes, lag, groups] = client.query(sql).await.unwrap().integer_rows().unwrap()[0];
         most = most.max(bytes);
         if lag == 0 && groups == WIDE_GROUPS {
