@@ -57,6 +57,31 @@ class Moves(FoldCase):
         new.sql("DELETE FROM orders WHERE customer = 'dan'")
         self.assert_view(new, "parks", (3,))
 
+    def test_the_loss_of_state_moves_with_its_partition(self) -> None:
+        old = self.enterContext(Node("--name=n0", *FLAGS))
+        old.sql("CREATE STREAM idle (id INT)")
+        for statement in SCHEMA.replace("n FROM visits", "n FROM visits GROUP BY id").split(";"):
+            old.sql(statement)
+        until(partial(self.has_no_visits, old))
+
+        # With a group for each event, the middle of the largest file holds nothing but groups.
+        old.kill()
+        largest = max(old.folder.glob("data/state/*.sst"), key=lambda path: path.stat().st_size)
+        content = bytearray(largest.read_bytes())
+        content[len(content) // 2] ^= 1
+        largest.write_bytes(content)
+        old.start()
+        query = "SELECT sum(n) FROM total"
+        until(lambda: old.error(query) and "not imported yet" in old.output())
+
+        new = self.enterContext(Node("--name=m0", *FLAGS, seed=old))
+        new.run("node", "decommission", "n0", "--wait=60")
+        old.kill()
+        until(lambda: any(text in new.output() for text in ("not imported yet", "starts from the")))
+        self.assertIn("REBUILD VIEW", new.error(query))
+        new.sql("REBUILD VIEW total WITH (accept_history_loss = true)")
+        self.assert_view(new, "total")
+
     def has_no_visits(self, node: Node) -> bool:
         self.flush_folds(node)
         return node.sql("SELECT count(*) FROM visits") == [(0,)]

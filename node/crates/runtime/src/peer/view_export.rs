@@ -18,6 +18,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(8);
 pub struct ExportedView {
     node: NodeId,
     chunks: Streaming<proto::ViewRows>,
+    /// True once the node has reported that its state is lost or corrupt.
+    pub is_lost: bool,
 }
 
 impl Peers {
@@ -35,7 +37,7 @@ impl Peers {
         let (to, group, view) = (Some(self.addressed(node)), group.0, view.0);
         let request = proto::ExportViewRequest { to, group, view };
         let chunks = with_deadline(node, client.export_view(request)).await?;
-        Ok(ExportedView { node, chunks })
+        Ok(ExportedView { node, chunks, is_lost: false })
     }
 }
 
@@ -51,6 +53,7 @@ impl ExportedView {
             peer: peer(),
             reason: format!("no response within {SILENCE_MAX:?}"),
         })?;
+        self.is_lost = next.as_ref().is_err_and(|status| status.code() == tonic::Code::DataLoss);
         let next = next.map_err(|status| convert::peer_error(peer(), &status))?;
         Ok(next.map(|proto::ViewRows { preceding, rows }| {
             let rows = rows.into_iter().map(|row| (row.key.into(), row.value.into()));

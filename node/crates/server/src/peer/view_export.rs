@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use alluvium_core::ids::{GroupId, ViewId};
+use alluvium_core::ids::{GroupId, Offset, ViewId};
 use alluvium_proto::peer::v1 as proto;
 use alluvium_runtime::ingest::streams::Streams;
 use alluvium_runtime::view::Views;
@@ -16,7 +16,8 @@ const CHUNKS_IN_FLIGHT: usize = 4;
 /// The response stream for the receiving node.
 pub(super) type Chunks = mpsc::Receiver<Result<proto::ViewRows, Status>>;
 
-/// Streams the stored state of a view partition. The stream is empty if there is no checkpoint.
+/// Streams the stored state of a view partition. The stream is empty if there is no checkpoint,
+/// and fails with `DataLoss` if state that the log cannot replace is lost or corrupt.
 pub(super) fn send(
     streams: &Streams,
     views: &Views,
@@ -26,6 +27,8 @@ pub(super) fn send(
     let part =
         super::view_read::part_of(streams, views, group, view).map_err(Status::unavailable)?;
     let (chunks, received) = mpsc::channel(CHUNKS_IN_FLIGHT);
+    let log = streams.partition(group).and_then(|partition| partition.log().cloned());
+    let lacks_events = log.is_some_and(|log| Offset::ZERO < log.view().start);
     tokio::task::spawn_blocking(move || {
         let exported = part.stored().export(&mut |ViewChunk { preceding, rows }| {
             let rows = rows.into_iter();
@@ -37,10 +40,15 @@ pub(super) fn send(
                 Err(_) => ControlFlow::Break(()),
             }
         });
-        if let Err(error) = exported {
-            // The reader may have disconnected.
-            let _ = chunks.blocking_send(Err(Status::data_loss(error.to_string())));
-        }
+        let loss = match exported {
+            Ok(false) if lacks_events && part.stored().is_lost().unwrap_or(true) => {
+                "the view's state is lost".to_owned()
+            }
+            Ok(_) => return,
+            Err(error) => error.to_string(),
+        };
+        // The reader may have disconnected.
+        let _ = chunks.blocking_send(Err(Status::data_loss(loss)));
     });
     Ok(received)
 }

@@ -204,7 +204,12 @@ pub(super) async fn ask_holders<T, F: Future<Output = Result<T, PeerError>>>(
     handle: &PartitionHandle,
     ask: impl Fn(NodeId) -> F,
 ) -> Result<T, ViewPartitionError> {
-    let mut reason = "no known node has a replica".to_owned();
+    let mut reason = String::from(if handle.is_here() {
+        "no node can supply the view's state; if system.views shows no progress, restore a backup \
+         or run REBUILD VIEW"
+    } else {
+        "no known node has a replica"
+    });
     for node in holders(handle) {
         // Box this rarely used future, which would otherwise enlarge that of every read.
         match Box::pin(ask(node)).await {

@@ -65,6 +65,8 @@ impl History {
 enum ImportError {
     #[error("no other node has state for it")]
     NoSource,
+    #[error("another node has lost the state")]
+    Lost,
     #[error("the imported state ends before the retained events")]
     Short,
     #[error(transparent)]
@@ -113,6 +115,8 @@ impl ViewActor {
         let predecessor = self.parts.predecessor.filter(|_| self.is_new());
         let heritage = self.heritage(TRIES_MAX <= self.history.tries).filter(|_| self.is_new());
         let former = self.former_replicas();
+        let has_history = self.parts.is_built && Offset::ZERO < self.parts.log.view().start;
+        let records_loss = has_history && self.is_new() && !stored.is_lost().unwrap_or(true);
         let taken = async move {
             let copy = stored.clone();
             let signal = stopped.clone();
@@ -124,9 +128,17 @@ impl ViewActor {
                 }
             }
             match (take(&peers, group, &former, &stored, stopped).await, heritage) {
-                (Err(ImportError::NoSource | ImportError::Peer(_)), Some(heritage)) => {
+                (
+                    Err(ImportError::NoSource | ImportError::Lost | ImportError::Peer(_)),
+                    Some(heritage),
+                ) => {
                     let derived = blocking(move || heritage.derive(&is_stopped)).await?;
                     derived.map_err(ImportError::Derivation)
+                }
+                // That node may leave, and nothing else would then tell that there was state.
+                (Err(ImportError::Lost), None) if records_loss => {
+                    blocking(move || stored.mark_lost()).await??;
+                    Err(ImportError::Lost)
                 }
                 (taken, _) => taken,
             }
@@ -196,11 +208,13 @@ async fn take(
     let others = cluster.candidates(group).into_iter().filter(|node| Some(*node) != owner);
     let nodes = owner.into_iter().chain(others).filter(|node| *node != cluster.me());
     let mut failed = ImportError::NoSource;
+    let mut is_lost = false;
     for node in nodes.chain(former.iter().copied()) {
         let asked = async {
             let mut sent = peers.export_view(node, group, stored.view()).await?;
-            let first = sent.next().await?;
-            Ok::<_, PeerError>((sent, first))
+            let first = sent.next().await;
+            is_lost |= sent.is_lost;
+            Ok::<_, PeerError>((sent, first?))
         };
         let asked = tokio::select! {
             biased;
@@ -219,7 +233,7 @@ async fn take(
             Err(error) => failed = error.into(),
         }
     }
-    Err(failed)
+    Err(if is_lost { ImportError::Lost } else { failed })
 }
 
 /// Imports all chunks. An interrupted import leaves no partial state.
