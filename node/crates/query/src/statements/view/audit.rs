@@ -41,6 +41,7 @@ use crate::scan::table::{HiddenColumns, StreamTable};
 use crate::statements::view::dataflow_audit;
 use crate::views::compile::CompiledView;
 use crate::views::expand::{self, Tables};
+use crate::views::fold::ties;
 use crate::views::window_rewrite;
 
 /// The allowed difference between two doubles, relative to the larger one.
@@ -250,7 +251,7 @@ fn part_plan(
         Ok(table)
     };
     let tables = Tables { stream: &provide, plans: &Default::default(), stored: None };
-    window_rewrite::rewrite(expand::expand(part, &tables)?)
+    ties::settle(window_rewrite::rewrite(expand::expand(part, &tables)?)?)
 }
 
 /// Recomputes the maintained part of a view.

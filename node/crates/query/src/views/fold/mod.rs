@@ -14,3 +14,4 @@ pub(crate) mod lookup_filter;
 pub(crate) mod maintained_part;
 pub(crate) mod row_wise;
 pub(crate) mod scan;
+pub(crate) mod ties;
