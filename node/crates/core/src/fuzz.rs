@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use cluster_fuzz::Target;
 
+use crate::change_log::Mark;
 use crate::foreign::progress::{Progress, TableRecord};
 use crate::foreign::replication::{SourceTable, TableStatus};
 use crate::foreign::{
@@ -22,6 +23,7 @@ use crate::meta::access::{
     AccessCommand, Granted, Object, Policy, PolicyClauses, Privilege, Quota, QuotaChanges,
     Verifiers,
 };
+use crate::meta::change_logs::SetChangeLog;
 use crate::meta::erasures::Erasure;
 use crate::meta::holds::{CopyId, FlushedCopy, HoldChange, InputVersion};
 use crate::meta::{Addresses, AlterStream, Deletion, DeletionStep, MemberState, Meta, MetaCommand};
@@ -131,6 +133,7 @@ fn meta_commands() -> Vec<MetaCommand> {
         dataflow_erasure(),
         heir,
         MetaCommand::CreateStream { definition: table(), if_not_exists: false, created_at: at },
+        MetaCommand::SetChangeLog(SetChangeLog { name: "totals".into(), log: None }),
         MetaCommand::IndexView { name: "totals".into(), change: IndexChange::Create(index()) },
         MetaCommand::RebuildView { name: "totals".into(), created_at: at },
         MetaCommand::UpgradeView { name: "totals".into(), id: ViewId(1), created_at: at },
@@ -441,5 +444,15 @@ fn source_progress() {
     target.run(seeds, |input| {
         let Ok(progress) = Progress::decode(input) else { return };
         assert_eq!(Progress::decode(&encode(&progress)), Ok(progress));
+    });
+}
+
+#[test]
+fn change_log_mark() {
+    let seeds = vec![Mark::opening(1, Offset::ZERO).encode().to_vec()];
+    let target = Target::new("change_log_mark", env!("CARGO_MANIFEST_DIR")).heap(64, 256 << 10);
+    target.run(seeds, |input| {
+        let Ok(mark) = Mark::decode(input) else { return };
+        assert_eq!(Mark::decode(&mark.encode()), Ok(mark));
     });
 }

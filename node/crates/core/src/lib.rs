@@ -12,6 +12,7 @@
 //! |---|---|
 //! | [`ids`], [`time`] | identifier, offset and time types |
 //! | [`schema`], [`stream`], [`view`] | definitions of streams and views |
+//! | [`change_log`] | the log of a view's changes |
 //! | [`foreign`] | definitions of servers, foreign tables, sources and sinks |
 //! | [`routing`] | hash partitioning of events |
 //! | [`partition`] | the state machine of a partition: offsets and idempotent producers |
@@ -24,6 +25,7 @@
 //! | [`codec`] | the binary encoding of commands and checkpoints |
 #![forbid(unsafe_code)]
 
+pub mod change_log;
 pub mod cluster_clock;
 pub mod codec;
 pub mod consumer_group;

@@ -56,6 +56,34 @@ pub struct ViewOptions {
     /// The silence after which the watermark of a partition follows the clock. It may be
     /// [`ViewOptions::FOREVER`].
     pub idle_after: Option<Duration>,
+    /// The log of a dataflow's changes, if it has the option `history`.
+    pub change_log: Option<ChangeLog>,
+}
+
+/// The settings of a view's [change log](crate::change_log). Its generations share the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChangeLog {
+    /// Identifies the log. The parser leaves it 0.
+    pub id: u64,
+    /// The time for which a change stays in the log.
+    pub history: Duration,
+}
+
+impl ChangeLog {
+    const PREFIX: &str = "alluvium_changes_";
+
+    /// Returns the name of the log's stream, which is also that of its producer.
+    #[must_use]
+    pub fn stream_name(self) -> String {
+        format!("{}{:016x}", ChangeLog::PREFIX, self.id)
+    }
+
+    /// Returns the id of the log whose stream would have this name.
+    #[must_use]
+    pub fn id_of(stream: &str) -> Option<u64> {
+        let digits = stream.strip_prefix(ChangeLog::PREFIX).filter(|digits| digits.len() == 16)?;
+        u64::from_str_radix(digits, 16).ok()
+    }
 }
 
 impl ViewOptions {

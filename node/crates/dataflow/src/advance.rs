@@ -251,12 +251,24 @@ impl Stepper<'_> {
             bytes_max,
             slice_bytes: size.slice_bytes(count, bytes_max).min(self.dataflows.slice_bytes_max),
             is_smallest: size.is_smallest,
+            reports_drops: self.logs_drops(),
             // From this version on, no release that knows state by its text can open it.
             writes_subtotals: GRAPH_FINGERPRINTS <= self.host.cluster_version(),
             stop: Arc::clone(&state.stop),
             mutant: self.dataflows.mutant,
             sweep_mutant: self.dataflows.sweep_mutant,
         }
+    }
+
+    /// Returns true if the view has a retention and a change log, whose sum must equal its rows.
+    fn logs_drops(&self) -> bool {
+        if self.view.definition.options.retention.is_none() {
+            return false;
+        }
+        // The view may have got its log, or another name, since the caller looked it up.
+        let (_, views) = self.host.catalogs();
+        let present = views.values().find(|entry| entry.current.id == self.view.id);
+        present.is_some_and(|entry| entry.current.definition.options.change_log.is_some())
     }
 
     /// Returns one batch for each source, or `None` if they take more than `bytes_left`.

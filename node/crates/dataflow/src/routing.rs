@@ -101,9 +101,16 @@ impl Key {
     /// # Errors
     /// Fails if a column cannot be converted to the key's type.
     pub fn select(&self, rows: &RecordBatch) -> Result<RecordBatch, ArrowError> {
+        filter_record_batch(rows, &self.matches(rows)?)
+    }
+
+    /// Marks the rows that have the key.
+    ///
+    /// # Errors
+    /// See [`Key::select`].
+    pub fn matches(&self, rows: &RecordBatch) -> Result<BooleanArray, ArrowError> {
         let encoded = self.columns.encode(rows)?;
-        let has_key = encoded.iter().map(|row| Some(self.encoded.contains(row.data())));
-        filter_record_batch(rows, &BooleanArray::from_iter(has_key))
+        Ok(encoded.iter().map(|row| Some(self.encoded.contains(row.data()))).collect())
     }
 }
 

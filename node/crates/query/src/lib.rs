@@ -30,6 +30,7 @@
 mod alter;
 mod barrier;
 pub mod catalog;
+pub mod change_records;
 mod computed;
 mod context;
 pub mod distributed;
@@ -56,6 +57,7 @@ pub use alluvium_sql::settings;
 
 pub use self::context::QueryResult;
 pub use self::context::partitioned::PartitionedQuery;
+pub use self::context::past::change_log::PinnedLog;
 pub use self::context::result::ROW_COUNT;
 pub use self::context::result::{ResultShape, StatementDescription};
 pub use self::context::row_policy::filter::RowFilter;

@@ -380,6 +380,7 @@ impl Meta {
             }
             MetaCommand::ResumeView { name } => self.views.resume(name),
             MetaCommand::CancelView { name } => self.views.cancel(name),
+            MetaCommand::SetChangeLog(command) => command.apply(&mut self.views),
             MetaCommand::IndexView { name, change } => self.views.index(name, &change),
             MetaCommand::Join { token, name, addresses, locality, versions, at } => {
                 let joining = Registration { token, name, addresses, locality, versions, at };

@@ -53,6 +53,7 @@ use bytes::Bytes;
 
 use super::access::{AccessCommand, decode_access_command, encode_access_command};
 use super::alter::AlterStream;
+use super::change_logs::SetChangeLog;
 use super::definition::{
     decode_definition, decode_placement_options, decode_survive, encode_definition,
     encode_placement_options,
@@ -314,6 +315,8 @@ pub enum MetaCommand {
         /// The index to create or drop.
         change: IndexChange,
     },
+    /// Sets the change log of a view.
+    SetChangeLog(SetChangeLog),
     /// Changes a secret, server, foreign table, source or sink.
     Foreign(ForeignCommand),
     /// Confirms a hold, releases events, or reports the flushed copies of dataflows.
@@ -387,6 +390,7 @@ const KIND_DELETION: u8 = 40;
 const KIND_HOLDS: u8 = 45;
 const KIND_INHERIT: u8 = 52;
 const KIND_STORE_PLAN: u8 = 58;
+const KIND_SET_CHANGE_LOG: u8 = 59;
 
 impl MetaCommand {
     /// Returns true if the command needs a [`MetaCommand::Guarded`] around it.
@@ -500,6 +504,7 @@ impl MetaCommand {
             MetaCommand::AlterStream(alter) if alter.former_queries.is_empty() => KIND_ALTER_STREAM,
             MetaCommand::AlterStream(_) => KIND_ALTER_WITH_FORMER,
             MetaCommand::Deletion { .. } => KIND_DELETION,
+            MetaCommand::SetChangeLog(_) => KIND_SET_CHANGE_LOG,
             MetaCommand::IndexView { .. } => KIND_INDEX_VIEW,
             MetaCommand::Holds(_) => KIND_HOLDS,
             MetaCommand::Inherit(_) => KIND_INHERIT,
@@ -541,6 +546,7 @@ impl MetaCommand {
             MetaCommand::CreateView { .. }
             | MetaCommand::RebuildView { .. }
             | MetaCommand::SwitchView { .. }
+            | MetaCommand::SetChangeLog(_)
             | MetaCommand::IndexView { .. }
             | MetaCommand::UpgradeView { .. } => self.encode_view_body(writer),
             MetaCommand::RenameView(rename) => rename.encode(writer),
@@ -585,6 +591,7 @@ impl MetaCommand {
                 writer.text(name);
                 writer.u64(id.0);
             }
+            MetaCommand::SetChangeLog(command) => command.encode(writer),
             MetaCommand::IndexView { name, change } => {
                 writer.text(name);
                 change.encode(writer);
@@ -692,6 +699,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         KIND_HOLDS => MetaCommand::Holds(HoldChange::decode(&mut reader)?),
         KIND_INHERIT => MetaCommand::Inherit(Box::new(Inheritance::decode(&mut reader)?)),
         KIND_STORE_PLAN => MetaCommand::StorePlan(StorePlan::decode(&mut reader)?),
+        KIND_SET_CHANGE_LOG => MetaCommand::SetChangeLog(SetChangeLog::decode(&mut reader)?),
         KIND_INDEX_VIEW => {
             let name = reader.text()?.to_owned();
             MetaCommand::IndexView { name, change: IndexChange::decode(&mut reader)? }

@@ -30,7 +30,7 @@
 //! | modules | subject |
 //! |---|---|
 //! | [`command`], `alter`, `rename`, `revision`, `admission`, [`outcome`] | log entries, their validation and their results |
-//! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, `stored_plans`, `dataflow_heirs`, `foreign`, `tier`, [`holds`], `histories`, [`members`], [`access`] | the state and its transitions |
+//! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, [`change_logs`], `stored_plans`, `dataflow_heirs`, `foreign`, `tier`, [`holds`], `histories`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan) | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
@@ -40,6 +40,7 @@ pub mod access;
 mod admission;
 mod alter;
 pub mod catalog;
+pub mod change_logs;
 mod checkpoint;
 pub mod command;
 mod dataflow_heirs;

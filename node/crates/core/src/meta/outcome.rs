@@ -226,8 +226,8 @@ pub enum MetaOutcome {
     },
     /// The command does not fit the foreign objects; nothing changed.
     ForeignRefused(ForeignRefusal),
-    /// The indexes of a view were changed.
-    ViewIndexed,
+    /// The indexes or the change log of a view were changed.
+    ViewAltered,
     /// The plan of a dataflow was stored.
     ViewPlanned,
     /// A hold was confirmed, events were released, or flushed copies were recorded.

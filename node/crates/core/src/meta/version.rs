@@ -111,6 +111,9 @@ pub const INHERITED_STATE: u32 = 11;
 /// From this version on, the catalog stores the plans of dataflows.
 pub const STORED_PLANS: u32 = 11;
 
+/// From this version on, a view can have a change log, and the frontiers of tables have epochs.
+pub const CHANGE_LOGS: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -205,6 +208,11 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
     if needs_watermarks(command) {
         return ("create view with a horizon or idle_after", WATERMARKS);
     }
+    if let MetaCommand::CreateView { definition, .. } = command
+        && definition.options.change_log.is_some()
+    {
+        return ("create view with a history", CHANGE_LOGS);
+    }
     if has_local_retention(command) {
         return ("set local_retention", FEDERATION);
     }
@@ -243,6 +251,7 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::Foreign(_) => ("use foreign data", FEDERATION),
         MetaCommand::AlterStream(_) => ("alter stream", SCHEMA_CHANGES),
         MetaCommand::Deletion { .. } => ("delete from a stream in a transaction", TRANSACTIONS),
+        MetaCommand::SetChangeLog(_) => ("set the history of a view", CHANGE_LOGS),
         MetaCommand::IndexView { .. } => ("change the indexes of a view", TABLES),
         MetaCommand::CreateStream { definition, .. } if !definition.schema.is_plain() => {
             ("create stream with column options or an input policy", SCHEMA_CHANGES)

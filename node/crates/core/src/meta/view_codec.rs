@@ -5,11 +5,12 @@
 //! ```text
 //! definition: name text | query text | materialized flag | reads: list of text
 //!             | folds: optional u64 | retention: optional u64 | lateness u64
-//!             | emit_final_after: optional u64 | dataflow | delays | dialect
+//!             | emit_final_after: optional u64 | dataflow | delays | log | dialect
 //!             | on_error u8, 1 quarantine, 2 park
 //! dataflow:   nothing, or: 4 u8, or: 5 u8 | indexes: list of index,
 //!             or: 6 u8 | shards u32 | replicas u32
 //! delays:     nothing, or: 7 u8 | final_after: optional u64 | idle_after: optional u64
+//! log:        nothing, or: 8 u8 | id u64 | history u64
 //! dialect:    nothing for the original one, or: 3 u8 | time_zone text
 //! view:       id u64 | created_at i64 | definition
 //! ```
@@ -23,7 +24,7 @@ use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{StreamId, ViewId};
 use crate::index::{decode_indexes, encode_indexes};
 use crate::time::Time;
-use crate::view::Sharding;
+use crate::view::{ChangeLog, Sharding};
 use crate::view::{
     Dialect, OPTION_DURATION_MAX, OnError, QUERY_BYTES_MAX, View, ViewDefinition, ViewOptions,
 };
@@ -40,6 +41,7 @@ const DATAFLOW: u8 = 4;
 const INDEXED_DATAFLOW: u8 = 5;
 const SHARDED_DATAFLOW: u8 = 6;
 const DELAYS: u8 = 7;
+const CHANGE_LOG: u8 = 8;
 
 /// A view validation error. It is permanent: the definition must be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -154,6 +156,7 @@ pub fn check_view(definition: &ViewDefinition) -> Result<(), InvalidView> {
         ("emit_final_after", options.emit_final_after),
         ("final_after", options.final_after),
         ("idle_after", options.idle_after),
+        ("history", options.change_log.map(|log| log.history)),
     ];
     let too_long = |&(_, duration): &(_, Option<Duration>)| {
         duration.is_some_and(|duration| OPTION_DURATION_MAX < duration)
@@ -192,6 +195,10 @@ pub fn encode_view_definition(writer: &mut Writer, definition: &ViewDefinition) 
         writer.u8(DELAYS);
         encode_optional(writer, options.final_after.map(micros));
         encode_optional(writer, options.idle_after.map(micros));
+    }
+    if let Some(log) = options.change_log {
+        writer.u8(CHANGE_LOG);
+        encode_change_log(writer, log);
     }
     if let Dialect::Postgres { time_zone } = &definition.dialect {
         writer.u8(POSTGRES);
@@ -236,6 +243,11 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
         }
         (at, tag) = (reader.position(), reader.u8()?);
     }
+    let mut change_log = None;
+    if tag == CHANGE_LOG {
+        change_log = Some(decode_change_log(reader)?);
+        (at, tag) = (reader.position(), reader.u8()?);
+    }
     let mut dialect = Dialect::Original;
     if tag == POSTGRES {
         dialect = Dialect::Postgres { time_zone: reader.text()?.to_owned() };
@@ -259,6 +271,7 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
         sharding,
         final_after,
         idle_after,
+        change_log,
     };
     let definition = ViewDefinition { name, query, materialized, reads, folds, options, dialect };
     check_view(&definition).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
@@ -285,14 +298,23 @@ pub fn decode_view(reader: &mut Reader<'_>) -> Result<View, Malformed> {
     })
 }
 
-fn encode_optional(writer: &mut Writer, value: Option<u64>) {
+pub(super) fn encode_change_log(writer: &mut Writer, log: ChangeLog) {
+    writer.u64(log.id);
+    writer.u64(micros(log.history));
+}
+
+pub(super) fn decode_change_log(reader: &mut Reader<'_>) -> Result<ChangeLog, Malformed> {
+    Ok(ChangeLog { id: reader.u64()?, history: Duration::from_micros(reader.u64()?) })
+}
+
+pub(crate) fn encode_optional(writer: &mut Writer, value: Option<u64>) {
     writer.flag(value.is_some());
     if let Some(value) = value {
         writer.u64(value);
     }
 }
 
-fn decode_optional(reader: &mut Reader<'_>) -> Result<Option<u64>, Malformed> {
+pub(crate) fn decode_optional(reader: &mut Reader<'_>) -> Result<Option<u64>, Malformed> {
     match reader.flag()? {
         true => Ok(Some(reader.u64()?)),
         false => Ok(None),
@@ -309,13 +331,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_delays_of_a_view_keep_their_stored_form() {
+    fn the_delays_and_the_log_of_a_view_keep_their_stored_form() {
         let options = ViewOptions {
             dataflow: true,
             final_after: Some(Duration::from_micros(9)),
             ..ViewOptions::default()
         };
-        let definition = ViewDefinition {
+        let mut definition = ViewDefinition {
             name: "v".into(),
             query: "q".into(),
             materialized: true,
@@ -328,6 +350,14 @@ mod tests {
         encode_view_definition(&mut writer, &definition);
         let bytes = writer.finish();
         assert!(bytes.ends_with(&[4, 7, 1, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1]));
+        assert_eq!(decode_view_definition(&mut Reader::new(&bytes)).as_ref(), Ok(&definition));
+
+        definition.options.change_log =
+            Some(ChangeLog { id: 2, history: Duration::from_micros(3) });
+        let mut writer = Writer::new();
+        encode_view_definition(&mut writer, &definition);
+        let bytes = writer.finish();
+        assert!(bytes.ends_with(&[8, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1]));
         assert_eq!(decode_view_definition(&mut Reader::new(&bytes)), Ok(definition));
     }
 }

@@ -297,7 +297,7 @@ impl Views {
             return MetaOutcome::ViewUnknown { name };
         }
         self.change_each(concerns, |view| change.apply_to(&mut view.definition.options.indexes));
-        MetaOutcome::ViewIndexed
+        MetaOutcome::ViewAltered
     }
 
     /// Returns the generations that read a stream or view.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{Index, NodeId};
 use alluvium_core::meta::access::{AccessCommand, CONDITION_BYTES_MAX, Granted};
+use alluvium_core::meta::change_logs::SetChangeLog;
 use alluvium_core::meta::version::VIEW_BINDINGS;
 use alluvium_core::meta::{FEDERATION, Meta, MetaCommand, MetaOutcome, NotAdmitted};
 use alluvium_core::replica::Machine as _;
@@ -138,6 +139,7 @@ fn strain(command: &mut MetaCommand, edge: Edge) {
         | MetaCommand::DropView { name, .. }
         | MetaCommand::RebuildView { name, .. }
         | MetaCommand::UpgradeView { name, .. }
+        | MetaCommand::SetChangeLog(SetChangeLog { name, .. })
         | MetaCommand::IndexView { name, .. }
         | MetaCommand::ResumeView { name }
         | MetaCommand::CreateSchema { name, .. }

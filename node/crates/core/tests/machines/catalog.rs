@@ -6,6 +6,7 @@ use std::time::Duration;
 use alluvium_core::codec::Reader;
 use alluvium_core::ids::{Index, PartitionNumber, StreamId, ViewId};
 use alluvium_core::index::{IndexChange, IndexColumn, IndexDefinition};
+use alluvium_core::meta::change_logs::SetChangeLog;
 use alluvium_core::meta::definition::decode_definition;
 use alluvium_core::meta::view_codec::decode_view_definition;
 use alluvium_core::meta::{
@@ -15,7 +16,9 @@ use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, SchemaChange, StreamSchema};
 use alluvium_core::stream::{StreamDefinition, Survive};
 use alluvium_core::time::Time;
-use alluvium_core::view::{Dialect, OnError, View, ViewDefinition, ViewEntry, ViewOptions};
+use alluvium_core::view::{
+    ChangeLog, Dialect, OnError, View, ViewDefinition, ViewEntry, ViewOptions,
+};
 use bytes::Bytes;
 use proptest::collection::{btree_set, vec};
 use proptest::option;
@@ -104,6 +107,7 @@ fn options() -> impl Strategy<Value = ViewOptions> {
             sharding: None,
             final_after: None,
             idle_after: None,
+            change_log: None,
             indexes: Vec::new(),
         },
     )
@@ -165,6 +169,10 @@ fn view_commands() -> impl Strategy<Value = MetaCommand> {
         }),
         1 => name().prop_map(|name| MetaCommand::ResumeView { name }),
         1 => name().prop_map(|name| MetaCommand::CancelView { name }),
+        1 => (name(), option::of(any::<u64>())).prop_map(|(name, id)| {
+            let log = id.map(|id| ChangeLog { id, history: Duration::from_secs(60) });
+            MetaCommand::SetChangeLog(SetChangeLog { name, log })
+        }),
         2 => (name(), index_changes())
             .prop_map(|(name, change)| MetaCommand::IndexView { name, change }),
     ]
@@ -282,7 +290,7 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::SchemaDropped
         | MetaOutcome::SchemaRefused(_)
         | MetaOutcome::ViewRenamed
-        | MetaOutcome::ViewIndexed
+        | MetaOutcome::ViewAltered
         | MetaOutcome::ViewPlanned
         | MetaOutcome::HoldsChanged
         | MetaOutcome::WouldLoseHistory { .. }

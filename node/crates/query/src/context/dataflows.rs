@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use alluvium_base::crypto::sha256;
-use alluvium_core::ids::{NodeId, ViewId};
+use alluvium_core::change_log::Deletions;
+use alluvium_core::ids::{NodeId, Offset, ViewId};
 use alluvium_core::meta::holds::{Holds, Positions};
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::time::Time;
@@ -18,6 +19,7 @@ use alluvium_dataflow::rows::Batches;
 use alluvium_dataflow::shards::Shards;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::HashKey;
+use alluvium_views::fingerprint::{hash, list};
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -185,6 +187,23 @@ impl Context {
     pub(crate) fn table_plan(&self, table: &Arc<Stream>) -> Result<Arc<DataflowPlan>, SqlError> {
         let dataflows = self.host.dataflows();
         self.table_plans.get(&self.base, &self.host.catalog(), dataflows.as_deref(), table)
+    }
+
+    /// Returns the deletions that have reached a dataflow.
+    pub(crate) fn deletions_below(&self, view: ViewId, plan: &DataflowPlan) -> Deletions {
+        let holds = self.host.view_holds();
+        let history = holds.as_ref().and_then(|holds| holds.history(view));
+        let events = plan.streams.iter().map(|stream| {
+            let counts = stream.partitions().flat_map(|(partition, _)| {
+                let deleted = stream.definition.schema.deleted().of(partition);
+                [deleted.end().0, deleted.count(Offset::ZERO..deleted.end())]
+            });
+            (stream.id, hash(&list(counts)))
+        });
+        Deletions {
+            erasure: history.map_or(0, |history| history.erasures.newest),
+            events: events.collect(),
+        }
     }
 
     /// Returns the plan of a generation according to the present catalog.

@@ -41,7 +41,8 @@ impl Context {
         let has_overlay = self.transaction.as_ref().is_some_and(|transaction| {
             streams.iter().any(|(stream, _)| transaction.touches(stream.id))
         });
-        if has_overlay || !is_worthwhile(&streams) {
+        // Other nodes would read the pins, which are those of the present.
+        if has_overlay || !pinned.past.is_empty() || !is_worthwhile(&streams) {
             return Ok(None);
         }
         let scanned = distributable_scans(plan)?;

@@ -39,6 +39,7 @@ impl Context {
             named: Vec::new(),
             foreign: Tables::new(),
             policies: Policies::default(),
+            past: Tables::new(),
         }
     }
 

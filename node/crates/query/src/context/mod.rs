@@ -12,12 +12,14 @@ mod forwarding;
 pub(crate) mod fragment;
 mod frontier;
 pub(crate) mod insert_columns;
+mod internal_plans;
 pub(crate) mod keyed_rows;
 pub(crate) mod listing;
 pub(crate) mod literals;
 pub(crate) mod memory_quota;
 mod names;
 pub(crate) mod partitioned;
+pub(crate) mod past;
 pub(crate) mod plan_cache;
 pub(crate) mod point_template;
 pub(crate) mod prepared_insert;
@@ -126,6 +128,8 @@ pub(crate) struct Pinned {
     pub(crate) foreign: Tables,
     /// The row policies on the referenced tables.
     pub(crate) policies: Policies,
+    /// The relations that the statement reads at an earlier time. Its policies do not.
+    pub(crate) past: Tables,
 }
 
 /// The context in which one statement is planned and executed.
@@ -159,20 +163,30 @@ impl Context {
         freshness: &Freshness,
         query: Option<CacheableQuery>,
     ) -> Result<QueryResult, SqlError> {
-        let Read { mut statement, names_hidden, tag } = read;
-        let references = self.base.resolve_table_references(&statement)?;
+        let references = self.base.resolve_table_references(&read.statement)?;
         let pinned = self.pin(&references, freshness).await?;
+        self.read_pinned(read, &pinned, &references, query).await
+    }
+
+    async fn read_pinned(
+        &self,
+        read: Read,
+        pinned: &Pinned,
+        references: &[TableReference],
+        query: Option<CacheableQuery>,
+    ) -> Result<QueryResult, SqlError> {
+        let Read { mut statement, names_hidden, tag } = read;
         let hidden = if names_hidden {
             hidden_columns::rewrite(&mut statement, &|name| pinned.has(name))?;
             HiddenColumns::Included
         } else {
             HiddenColumns::Excluded
         };
-        let planning = self.state(&pinned, hidden, &references, Tables::new()).await?;
+        let planning = self.state(pinned, hidden, references, Tables::new()).await?;
         let plan = self.plan(&planning.state, statement).await?;
         let plan = output::unions_to_text(plan)?;
         let query = query.filter(|_| matches!(hidden, HiddenColumns::Excluded));
-        let result = self.execute(query, &pinned, &planning, &plan, tag).await?;
+        let result = self.execute(query, pinned, &planning, &plan, tag).await?;
         if tag == CommandTag::Explain {
             foreign_tables::with_pruning(result, &pinned.foreign)
         } else {
@@ -246,6 +260,7 @@ impl Context {
             named,
             foreign,
             policies,
+            past: Tables::new(),
         })
     }
 

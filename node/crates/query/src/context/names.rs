@@ -58,6 +58,10 @@ impl Context {
 fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError> {
     match statement {
         Statement::Read(read) => resolve_read(&mut read.statement, path),
+        Statement::ReadAsOf { query, time } => {
+            resolve_read(&mut time.statement, path)?;
+            resolve_read(&mut query.statement, path)
+        }
         Statement::Insert { insert, .. } => resolve_insert(insert, path),
         Statement::Change(statement) => resolve_tables(statement, path),
         Statement::Foreign(statement) => resolve_foreign(statement, path),
@@ -151,6 +155,7 @@ fn resolve_catalog(statement: &mut CatalogStatement, path: &SearchPath) -> Resul
         | CatalogStatement::Alter(Alter { name, .. })
         | CatalogStatement::Rename(Rename { name, .. })
         | CatalogStatement::SetOwner { name, .. }
+        | CatalogStatement::SetHistory { name, .. }
         | CatalogStatement::Refresh { name } => find(name, path),
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{StreamId, ViewId};
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::view::ChangeLog;
 use alluvium_dataflow::copies::blocking;
 use alluvium_dataflow::feed::Updates;
 use alluvium_dataflow::maintainer::ReadGuard;
@@ -45,7 +46,7 @@ pub struct StoredRows {
     pub schema: SchemaRef,
     /// The columns that identify a row: the primary key of a table, and all those of a view.
     pub key: Vec<usize>,
-    rows: RowsTable,
+    pub(crate) rows: RowsTable,
 }
 
 /// The result of a lookup.
@@ -74,6 +75,18 @@ impl StoredRows {
     #[must_use]
     pub fn id(&self) -> ViewId {
         self.rows.view.id
+    }
+
+    /// Returns the table, unless the rows are those of a view.
+    #[must_use]
+    pub fn table(&self) -> Option<&Arc<Stream>> {
+        self.streams().first().filter(|table| ViewId::of_table(table.id) == self.id())
+    }
+
+    /// Returns the change log of a view that has one.
+    #[must_use]
+    pub fn change_log(&self) -> Option<ChangeLog> {
+        self.rows.view.definition.options.change_log
     }
 
     /// Returns the source streams. There is at least one.

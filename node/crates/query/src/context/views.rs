@@ -89,10 +89,7 @@ impl Context {
             public.insert(name.clone(), provider(name, &|_| hidden)?);
         }
         let stream = |name: &str, schema: &SchemaRef| {
-            provider(name, &|stream| {
-                let is_own = stream.definition.schema.own_columns().len() == schema.fields().len();
-                if is_own { HiddenColumns::Excluded } else { HiddenColumns::Included }
-            })
+            provider(name, &|stream| HiddenColumns::of(stream, schema))
         };
         let mut plans = BTreeMap::new();
         let (mut all_groups, mut dataflows) = (Vec::new(), tables.clone());

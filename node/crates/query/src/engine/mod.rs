@@ -1,5 +1,6 @@
 //! The public interface of the engine, which forwards to `statements` and `context`.
 
+mod changes;
 mod requests;
 mod transactions;
 mod upkeep;

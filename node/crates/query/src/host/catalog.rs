@@ -2,6 +2,7 @@
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::index::IndexChange;
+use alluvium_core::meta::change_logs::SetChangeLog;
 use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, Revision, SchemaCatalog};
 use alluvium_core::stream::{StreamCatalog, StreamDefinition};
 use alluvium_core::view::{ViewCatalog, ViewDefinition};
@@ -95,6 +96,9 @@ pub trait CatalogHost: Send + Sync {
 
     /// Changes the indexes of a view that is a dataflow.
     async fn index_view(&self, name: &str, change: IndexChange) -> Result<(), HostError>;
+
+    /// Sets the change log of a view that is a dataflow.
+    async fn set_change_log(&self, command: SetChangeLog) -> Result<(), HostError>;
 
     /// Returns the created schemas.
     fn schemas(&self) -> SchemaCatalog;

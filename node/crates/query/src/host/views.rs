@@ -110,6 +110,11 @@ pub trait ViewHost: Send + Sync {
         NEWEST_VERSION
     }
 
+    /// Returns the cluster's id, which a restore or a recovery changes.
+    fn cluster_id(&self) -> String {
+        String::new()
+    }
+
     /// Returns false while a node of the cluster knows only the original dialect of views.
     fn has_postgres_dialect(&self) -> bool {
         true

@@ -3,6 +3,7 @@
 //! `snapshot` selects the segments and tail rows that a query reads, `table` plans the scan, and
 //! `segments` reads the Parquet files, unless `positions` can do without them.
 
+pub(crate) mod deferred;
 mod positions;
 pub(crate) mod segments;
 pub(crate) mod snapshot;

@@ -75,6 +75,14 @@ pub(crate) enum HiddenColumns {
     Excluded,
 }
 
+impl HiddenColumns {
+    /// Returns whether a scan of a stream with this schema has them.
+    pub(crate) fn of(stream: &Stream, shown: &SchemaRef) -> HiddenColumns {
+        let is_own = stream.definition.schema.own_columns().len() == shown.fields().len();
+        if is_own { HiddenColumns::Excluded } else { HiddenColumns::Included }
+    }
+}
+
 impl StreamTable {
     pub(crate) fn new(
         stream: &Arc<Stream>,

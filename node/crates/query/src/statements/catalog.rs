@@ -33,6 +33,7 @@ pub(crate) fn needs_current_catalog(statement: &Statement) -> bool {
         Statement::View(statement) => !statement.has_rows(),
         Statement::Access(statement) => !statement.has_rows(),
         Statement::Read(_)
+        | Statement::ReadAsOf { .. }
         | Statement::Insert { .. }
         | Statement::Change(_)
         | Statement::Stream(
@@ -74,6 +75,10 @@ pub(crate) async fn run_catalog_statement(
             };
             context.host.change_access(AccessCommand::SetOwner { table, owner }).await?;
             Ok(QueryResult::done(CommandTag::Alter(kind.keywords())))
+        }
+        CatalogStatement::SetHistory { name, if_exists, history } => {
+            view::change_log::set_history(context, name, if_exists, history).await?;
+            Ok(QueryResult::done(CommandTag::Alter("MATERIALIZED VIEW")))
         }
         CatalogStatement::Refresh { name } => {
             context.check_owned(&name)?;

@@ -67,10 +67,10 @@ async fn describe_with_catch_up(
     known: &[Option<ColumnType>],
 ) -> Result<StatementDescription, SqlError> {
     let version = context.catalog_version();
-    let described = match describe_one(context, sql, known).await {
+    let described = match Box::pin(describe_one(context, sql, known)).await {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => {
             context.host.catch_up().await?;
-            describe_one(context, sql, known).await?
+            Box::pin(describe_one(context, sql, known)).await?
         }
         described => described?,
     };
@@ -119,6 +119,11 @@ async fn describe_one(
             rows_of = named.filter(|name| is_stream(name) && partitioned::is_row_wise(&plan));
             ResultShape::Of(output::plain_schema(&columns_of(context, plan)))
         }
+        Statement::ReadAsOf { query, .. } => {
+            let (state, plan) = plan_over_empty_tables(context, *query).await?;
+            let plan = output::unions_to_text(context.resolve(&state, plan)?)?;
+            ResultShape::Of(output::plain_schema(&columns_of(context, plan)))
+        }
         Statement::Foreign(ForeignStatement::Audit { .. }) => ResultShape::Some,
         Statement::Insert { .. }
         | Statement::Change(_)
@@ -159,6 +164,11 @@ async fn parameter_types(
                 Ok(change) => Box::pin(describe::plan_parts(context, change, &mut types)).await,
                 Err(Statement::Read(read)) => {
                     plan_over_empty_tables(context, read).await.map(|(_, plan)| vec![plan])
+                }
+                Err(Statement::ReadAsOf { query, time }) => {
+                    let time = plan_over_empty_tables(context, *time).await;
+                    let query = plan_over_empty_tables(context, *query).await;
+                    query.and_then(|(_, query)| Ok(vec![query, time?.1]))
                 }
                 Err(Statement::Change(delete)) => {
                     let Some((_, query)) = delete::deletion(context, &delete)? else { break };
@@ -201,6 +211,10 @@ fn parse_for_inference(
     let mut statement = parse_unlocked(context, sql, Placeholders::Typed(types.known()))?;
     match &mut statement {
         Statement::Read(read) => read_syntax(read, types),
+        Statement::ReadAsOf { query, time } => {
+            read_syntax(query, types);
+            read_syntax(time, types);
+        }
         Statement::CreateStreamAs(statement) => read_syntax(&mut statement.query, types),
         Statement::Foreign(ForeignStatement::Copy { query, .. }) => read_syntax(query, types),
         Statement::Insert { insert, .. } => types.read_syntax(insert),

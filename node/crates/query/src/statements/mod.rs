@@ -96,6 +96,8 @@ async fn run_one(
     context.check_length(sql)?;
     context.transaction.iter().try_for_each(|transaction| transaction.check())?;
     let query = CacheableQuery::new(sql, parameters, &context.caller, &context.settings);
+    // Cached plans read the present.
+    let query = query.filter(|_| context.snapshot().is_none());
     if let Some(query) = &query
         && let Some(answer) = Box::pin(context.run_cached(query, &freshness)).await?
     {
@@ -177,7 +179,15 @@ async fn dispatch(
     query: Option<CacheableQuery>,
 ) -> Result<QueryResult, SqlError> {
     match statement {
-        Statement::Read(read) => Box::pin(context.read(read, &freshness, query)).await,
+        Statement::Read(read) => match context.snapshot() {
+            Some(snapshot) => Box::pin(context.read_snapshot(read, snapshot)).await,
+            None => Box::pin(context.read(read, &freshness, query)).await,
+        },
+        Statement::ReadAsOf { query, time } => {
+            // Uncommitted rows belong to no time yet.
+            let context = Context { transaction: None, ..context.clone() };
+            Box::pin(context.read_as_of(*query, *time)).await
+        }
         Statement::Insert { insert, names_hidden } => {
             Box::pin(insert::insert(context, *insert, names_hidden, &freshness)).await
         }

@@ -46,6 +46,7 @@ pub(crate) fn refusal(command: &str) -> SqlError {
 fn only_reads(statement: &Statement) -> bool {
     match statement {
         Statement::Read(_)
+        | Statement::ReadAsOf { .. }
         | Statement::Foreign(
             ForeignStatement::Wait { .. } | ForeignStatement::Audit { repairs: false, .. },
         )

@@ -27,6 +27,7 @@ use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::index::IndexChange;
 use alluvium_core::lineage::Lineage;
 use alluvium_core::meta::access::Access;
+use alluvium_core::meta::change_logs::SetChangeLog;
 use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog, StorePlan};
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
@@ -529,6 +530,10 @@ impl CatalogHost for MemHost {
 
     async fn index_view(&self, name: &str, change: IndexChange) -> Result<(), HostError> {
         self.lock().index_view(name, &change)
+    }
+
+    async fn set_change_log(&self, command: SetChangeLog) -> Result<(), HostError> {
+        self.lock().set_change_log(command)
     }
 
     fn schemas(&self) -> SchemaCatalog {

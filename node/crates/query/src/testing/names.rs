@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_core::index::IndexChange;
+use alluvium_core::meta::change_logs::SetChangeLog;
 use alluvium_core::meta::{AlterStream, RenameView, SchemaRefusal, StorePlan, split_table_name};
 
 use super::Streams;
@@ -51,6 +52,13 @@ impl Streams {
     pub(super) fn index_view(&mut self, name: &str, change: &IndexChange) -> Result<(), HostError> {
         let kept = self.views.get_mut(name).ok_or(HostError::UnknownView { name: name.into() })?;
         change.apply_to(&mut Arc::make_mut(&mut kept.entry.current).definition.options.indexes);
+        Ok(())
+    }
+
+    pub(super) fn set_change_log(&mut self, command: SetChangeLog) -> Result<(), HostError> {
+        let SetChangeLog { name, log } = command;
+        let kept = self.views.get_mut(&name).ok_or(HostError::UnknownView { name })?;
+        Arc::make_mut(&mut kept.entry.current).definition.options.change_log = log;
         Ok(())
     }
 

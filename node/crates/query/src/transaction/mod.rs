@@ -9,12 +9,13 @@ pub(crate) mod overlay;
 mod progress;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Stream;
+use alluvium_core::time::Time;
 use alluvium_sql::error::{SqlError, SqlState};
 use datafusion::execution::memory_pool::MemoryReservation;
 use parking_lot::Mutex;
@@ -32,6 +33,8 @@ pub struct Transaction {
     pub(crate) delays_upserts: Duration,
     /// True if it consists of one statement, to which the size limit does not apply.
     is_lone: bool,
+    /// The time at which its queries read under `REPEATABLE READ`.
+    pub(crate) snapshot: OnceLock<Time>,
     state: Mutex<State>,
 }
 
@@ -120,7 +123,12 @@ impl KeptCause {
 impl Transaction {
     /// Creates the transaction of a statement that commits on its own.
     pub(crate) fn lone(delays_upserts: Duration) -> Transaction {
-        Transaction { delays_upserts, is_lone: true, state: Mutex::default() }
+        Transaction {
+            delays_upserts,
+            is_lone: true,
+            snapshot: OnceLock::new(),
+            state: Mutex::default(),
+        }
     }
 
     /// Checks that the transaction can go on.

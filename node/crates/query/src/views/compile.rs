@@ -302,8 +302,13 @@ struct Planned {
 
 impl Base {
     fn compile_as_defined(&self, task: &Task<'_>) -> Result<CompiledView, SqlError> {
-        let Statement::Read(read) = parser::parse(&task.definition.query, Placeholders::NONE)?
-        else {
+        let statement = parser::parse(&task.definition.query, Placeholders::NONE)?;
+        if let Statement::ReadAsOf { .. } = statement {
+            return Err(SqlError::unsupported(
+                "a view cannot have AS OF: add the clause to the query that reads the view",
+            ));
+        }
+        let Statement::Read(read) = statement else {
             return Err(SqlError::syntax(
                 "a view must be defined by a query: expected SELECT or WITH after AS",
             ));

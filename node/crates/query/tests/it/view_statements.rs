@@ -88,8 +88,8 @@ const REFUSED: &[(&str, &str)] = &[
         "CREATE MATERIALIZED VIEW w WITH (retension = '1 day') AS SELECT count(*) AS n FROM \
         rides",
         "\"retension\" is not an option of a view; did you mean \"retention\"?; options are \
-         retention, lateness, emit_final_after, final_after, idle_after, on_error, dataflow, \
-         shards, replicas, time_zone, dialect, accept_history_loss",
+         retention, lateness, emit_final_after, final_after, idle_after, history, on_error, \
+         dataflow, shards, replicas, time_zone, dialect, accept_history_loss",
     ),
     (
         "CREATE MATERIALIZED VIEW w AS SELECT rider, count(*) AS c FROM rides GROUP BY rider \

@@ -344,10 +344,6 @@ impl Fault {
         Fault { severity: "FATAL", ..Fault::error(state, message) }
     }
 
-    pub fn notice(message: impl Into<String>) -> Fault {
-        Fault { severity: "NOTICE", ..Fault::error("00000", message) }
-    }
-
     /// Creates a warning about a statement that succeeds.
     pub fn warning(message: impl Into<String>) -> Fault {
         Fault { severity: "WARNING", ..Fault::error("01000", message) }

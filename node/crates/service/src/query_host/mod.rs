@@ -25,6 +25,7 @@ use alluvium_core::index::IndexChange;
 use alluvium_core::lineage::Lineage;
 use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
+use alluvium_core::meta::change_logs::SetChangeLog;
 use alluvium_core::meta::erasures::Erasure;
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::version::{ROW_SECURITY, VIEW_BINDINGS};
@@ -250,7 +251,7 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         | MetaOutcome::SchemaCreated { .. }
         | MetaOutcome::SchemaDropped
         | MetaOutcome::ViewRenamed
-        | MetaOutcome::ViewIndexed
+        | MetaOutcome::ViewAltered
         | MetaOutcome::ViewPlanned
         | MetaOutcome::HoldsChanged
         | MetaOutcome::ForeignChanged { .. }
@@ -403,6 +404,10 @@ impl CatalogHost for NodeHost {
         self.change_views(MetaCommand::IndexView { name: name.to_owned(), change }).await
     }
 
+    async fn set_change_log(&self, command: SetChangeLog) -> Result<(), HostError> {
+        self.change_views(MetaCommand::SetChangeLog(command)).await
+    }
+
     fn schemas(&self) -> SchemaCatalog {
         self.cluster.known().schemas.clone()
     }
@@ -487,6 +492,10 @@ impl ViewHost for NodeHost {
     fn may_be_unbound(&self, view: &View) -> bool {
         let known = self.cluster.known();
         known.version < VIEW_BINDINGS || Some(view.id) <= known.last_unbound_view
+    }
+
+    fn cluster_id(&self) -> String {
+        self.cluster.id()
     }
 
     fn cluster_version(&self) -> u32 {

@@ -7,9 +7,12 @@
 //! ALTER kind [IF EXISTS] name {RENAME TO name | SET SCHEMA schema}
 //! ALTER kind name OWNER TO role
 //! ALTER {STREAM | TABLE} [IF EXISTS] name action, …   (see `alter`)
+//! ALTER MATERIALIZED VIEW [IF EXISTS] name {SET (history = '…') | RESET (history)}
 //! REFRESH MATERIALIZED VIEW [CONCURRENTLY] name [WITH DATA]
 //! kind: SCHEMA | STREAM | TABLE | VIEW | MATERIALIZED VIEW
 //! ```
+
+use std::time::Duration;
 
 use alluvium_formats::sql::dialect::Sql;
 use datafusion::sql::sqlparser::parser::Parser;
@@ -18,6 +21,7 @@ use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
 use super::alter::{self, Alter};
 use super::index::{self, CreateIndex, DropIndexes};
 use super::name::{simple_name, stream_name};
+use super::view::altered_history;
 use super::words::{end, expect, identifier, list, words};
 use crate::error::SqlError;
 use crate::parser::tag::CommandTag;
@@ -33,6 +37,7 @@ pub enum CatalogStatement {
     Rename(Rename),
     Alter(Alter),
     SetOwner { kind: ObjectKind, name: String, owner: String },
+    SetHistory { name: String, if_exists: bool, history: Option<Duration> },
     Refresh { name: String },
 }
 
@@ -195,10 +200,8 @@ fn alter(parser: &mut Parser) -> Result<CatalogStatement, SqlError> {
         let actions = list(parser, alter::action)?;
         return Ok(CatalogStatement::Alter(Alter { tag, name, if_exists, actions }));
     } else if is_table {
-        return Err(SqlError::unsupported(
-            "ALTER VIEW supports RENAME TO, SET SCHEMA and OWNER TO; change anything else with \
-             CREATE OR REPLACE",
-        ));
+        let history = altered_history(parser)?;
+        return Ok(CatalogStatement::SetHistory { name, if_exists, history });
     } else {
         return Err(SqlError::unsupported("ALTER SCHEMA supports only OWNER TO"));
     };

@@ -6,6 +6,7 @@
 
 pub mod access;
 pub mod alter;
+mod as_of;
 pub mod between;
 pub mod catalog;
 pub mod column_type;
@@ -60,6 +61,8 @@ pub use crate::limits::tokens::is_separator;
 pub enum Statement {
     /// A read-only statement: `SELECT`, `WITH`, `VALUES` or `EXPLAIN`.
     Read(Read),
+    /// `query AS OF time`. The second query computes the time.
+    ReadAsOf { query: Box<Read>, time: Box<Read> },
     /// `INSERT INTO stream …`
     Insert { insert: Box<ast::Insert>, names_hidden: bool },
     /// `UPDATE` or `DELETE`
@@ -95,7 +98,7 @@ pub enum Statement {
 }
 
 /// A read-only statement.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "the parts are named after their clauses")]
 pub struct Read {
     pub statement: Parsed,
@@ -148,14 +151,30 @@ pub fn parse(sql: &str, parameters: Placeholders<'_>) -> Result<Statement, SqlEr
     if let Placeholders::Values(values) = parameters {
         check_parameters(&tokens, |index| values.get(index)?.text.as_deref())?;
     }
-    let tokens = parameters.put_into(spell_table(&words, tokens))?;
-    let mut statement = parse_words(&words, tokens)?;
+    let mut tokens = spell_table(&words, tokens);
+    let time = as_of::take(&mut tokens)?;
+    let mut statement = parse_words(&words, parameters.put_into(tokens)?)?;
     if let Statement::Read(Read { statement: Parsed::Statement(read), .. }) = &mut statement
         && has_parameters
     {
         parameters::name_values(read);
     }
-    Ok(statement)
+    match time {
+        Some(time) => with_time(statement, parameters.put_into(time)?),
+        None => Ok(statement),
+    }
+}
+
+/// Adds the query that computes the time of `AS OF` to a statement.
+fn with_time(statement: Statement, time: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
+    let Statement::Read(query) = statement else { return Err(as_of::misplaced()) };
+    if let Parsed::Statement(parsed) = &query.statement
+        && matches!(parsed.as_ref(), ast::Statement::Query(query) if !query.locks.is_empty())
+    {
+        return Err(as_of::misplaced());
+    }
+    let time = parse_query(time).map_err(|_| as_of::misplaced())?;
+    Ok(Statement::ReadAsOf { query: Box::new(query), time: Box::new(time) })
 }
 
 /// Rewrites `TABLE name` to `SELECT * FROM name`, keeping everything after the name.

@@ -107,6 +107,6 @@ fn usage() -> SqlError {
     SqlError::syntax(
         "FOR SYSTEM_TIME AS OF cannot read a table as of a chosen time, only as of each event of a \
          stream: in a materialized view, write events e JOIN t FOR SYSTEM_TIME AS OF \
-         e._appended_at ON …",
+         e._appended_at ON …; for a chosen time, end the query with AS OF '…'",
     )
 }

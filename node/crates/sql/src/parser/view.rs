@@ -4,7 +4,7 @@
 //! CREATE [OR REPLACE] MATERIALIZED VIEW [IF NOT EXISTS] name [(column, …)]
 //!     [WITH (retention = '90 days', lateness = '1 minute', emit_final_after = '5 minutes',
 //!            final_after = '5 minutes', idle_after = '1 minute' | 'forever',
-//!            on_error = 'quarantine' | 'park', accept_history_loss = true,
+//!            history = '1 hour', on_error = 'quarantine' | 'park', accept_history_loss = true,
 //!            time_zone = 'Europe/Berlin', dialect = 'postgres' | 'original')]
 //!     AS SELECT … [EMIT FINAL [AFTER '5 minutes']] [WITH DATA]
 //! CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [(column, …)]
@@ -16,7 +16,7 @@
 
 use std::time::Duration;
 
-use alluvium_core::view::Sharding;
+use alluvium_core::view::{ChangeLog, Sharding};
 use alluvium_core::view::{Dialect, OnError, QUERY_BYTES_MAX, ViewDefinition, ViewOptions};
 use alluvium_formats::sql::dialect::Sql;
 use alluvium_formats::sql::script::byte_finder;
@@ -35,12 +35,13 @@ use crate::settings::UTC;
 /// An option of the statement rather than of the view, so it is not stored.
 const ACCEPT_LOSS: &str = "accept_history_loss";
 
-const OPTIONS: [&str; 12] = [
+const OPTIONS: [&str; 13] = [
     "retention",
     "lateness",
     "emit_final_after",
     "final_after",
     "idle_after",
+    "history",
     "on_error",
     "dataflow",
     "shards",
@@ -350,6 +351,7 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
                 options.idle_after = Some(ViewOptions::FOREVER);
             }
             "idle_after" => options.idle_after = Some(length(&key, &value)?),
+            "history" => options.change_log = Some(ChangeLog { id: 0, history: history(&value)? }),
             "dataflow" => {
                 options.dataflow = value.to_lowercase().parse().map_err(|_| {
                     SqlError::invalid(format!("dataflow must be true or false, not '{value}'"))
@@ -383,8 +385,36 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
         return Err(SqlError::invalid("replicas applies only to a view with shards"));
     }
     options.sharding = shards.map(|shards| Sharding { shards, replicas: replicas.unwrap_or(2) });
-    options.dataflow |= shards.is_some();
+    options.dataflow |= shards.is_some() || options.change_log.is_some();
     Ok(options)
+}
+
+/// Parses `SET (history = '…')` or `RESET (history)` of `ALTER MATERIALIZED VIEW`.
+pub(super) fn altered_history(parser: &mut Parser) -> Result<Option<Duration>, SqlError> {
+    if words(parser, &["RESET"]) {
+        if names(parser)? == ["history"] {
+            return Ok(None);
+        }
+    } else if words(parser, &["SET"])
+        && parser.peek_token_ref().token == Token::LParen
+        && let [(key, value)] = pairs(parser)?.as_slice()
+        && key == "history"
+    {
+        return history(value).map(Some);
+    }
+    Err(SqlError::unsupported(
+        "ALTER VIEW supports RENAME TO, SET SCHEMA, OWNER TO, SET (history = …) and RESET \
+         (history); change anything else with CREATE OR REPLACE",
+    ))
+}
+
+fn history(text: &str) -> Result<Duration, SqlError> {
+    let history = length("history", text).ok().filter(|length| Duration::from_secs(1) <= *length);
+    history.ok_or_else(|| {
+        SqlError::invalid(format!(
+            "history must be a finite duration of at least a second, such as '1 hour', not '{text}'"
+        ))
+    })
 }
 
 /// Parses a finite duration that may be zero.

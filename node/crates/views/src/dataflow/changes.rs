@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, RecordBatch, RecordBatchOptions, UInt32Array};
-use arrow::compute::{CastOptions, cast_with_options, concat_batches, take};
+use arrow::compute::{CastOptions, cast_with_options, concat_batches, take, take_record_batch};
 use arrow::datatypes::{DataType, Field, Float32Type, Float64Type, Schema, SchemaRef};
 use arrow::error::ArrowError;
 
@@ -17,6 +17,23 @@ pub struct Changes {
 }
 
 impl Changes {
+    /// Returns the rows whose weights have the sign of `sign`, once for each copy. One change can
+    /// stand for any number of copies, so they come in batches.
+    pub fn copies(
+        &self,
+        sign: i64,
+    ) -> impl Iterator<Item = Result<RecordBatch, ArrowError>> + use<> {
+        const BATCH_ROWS: usize = 8_192;
+        let rows = self.rows.clone();
+        let weighted = (0_u32..).zip(self.weights.clone());
+        let mut copies =
+            weighted.flat_map(move |(row, weight)| (0..sign * weight).map(move |_| row));
+        std::iter::from_fn(move || {
+            let indexes = UInt32Array::from(Vec::from_iter(copies.by_ref().take(BATCH_ROWS)));
+            (!indexes.is_empty()).then(|| take_record_batch(&rows, &indexes))
+        })
+    }
+
     pub(super) fn none(schema: &SchemaRef) -> Changes {
         Changes { rows: RecordBatch::new_empty(Arc::clone(schema)), weights: Vec::new() }
     }

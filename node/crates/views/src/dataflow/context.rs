@@ -26,6 +26,8 @@ pub struct Limits {
     /// True if the step cannot be made smaller. Its few rows then do not count towards
     /// `bytes_max`, however large they are. Reads that cannot be divided still do.
     pub is_smallest: bool,
+    /// True if the changes of the result include the rows that its retention drops.
+    pub reports_drops: bool,
     /// False while an older release may take over the state. It would not keep the subtotals of
     /// running totals up to date.
     pub writes_subtotals: bool,

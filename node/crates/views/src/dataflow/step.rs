@@ -25,7 +25,7 @@ use super::watermark::{Gate, Marks};
 pub struct Stepped {
     /// The writes, which must be stored together with the progress.
     pub writes: Writes,
-    /// The changes of the result, without the rows that its retention drops.
+    /// The changes of the result. See also [`Limits::reports_drops`].
     pub changes: Changes,
     /// The number of changes that each node has passed on, followed by that of the result.
     pub emitted: Vec<usize>,
@@ -207,7 +207,7 @@ pub(super) fn step_with(
     }
     let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
     let mut stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;
-    if is_dropping {
+    if is_dropping && !limits.reports_drops {
         stepped.changes = Changes::none(graph.output.schema());
     }
     Ok(stepped)

@@ -48,6 +48,7 @@ impl Evaluate for Always {
 /// Returns limits under which a slice has one entry.
 fn limits() -> Limits {
     Limits {
+        reports_drops: false,
         bytes_max: usize::MAX,
         slice_bytes: 1,
         is_smallest: false,

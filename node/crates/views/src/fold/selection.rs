@@ -81,6 +81,12 @@ impl Selection {
         Selection { keys: Keys::All, filter: KeyFilter::default(), columns: None }
     }
 
+    /// Selects no group.
+    #[must_use]
+    pub fn none() -> Selection {
+        Selection { keys: Keys::These(Vec::new()), ..Selection::all() }
+    }
+
     /// Selects the groups that satisfy all conditions. Each condition is paired with an index into
     /// [`Definition::groups`].
     ///

@@ -96,7 +96,7 @@ impl Context {
     }
 
     /// Restricts the tables in `public` to the rows that the caller may see, and adds the rows
-    /// that the caller may change to `target`.
+    /// that the caller may change to `target`. Those in [`Pinned::past`] take their places.
     pub(crate) async fn apply_policies(
         &self,
         pinned: &Pinned,
@@ -106,6 +106,7 @@ impl Context {
     ) -> Result<(), SqlError> {
         let Policies { read, changed } = &pinned.policies;
         if read.is_empty() && changed.is_none() {
+            public.extend(pinned.past.clone());
             return Ok(());
         }
         self.check_frontiers(pinned).await?;
@@ -118,6 +119,14 @@ impl Context {
             let rows = self.restricted(pinned, hidden, condition, &whole, public).await?;
             target.insert(CHANGEABLE.into(), rows);
         }
+
+        // Earlier rows are tested against the present ones of other tables.
+        let mut past = pinned.past.clone();
+        for condition in read.iter().filter(|it| pinned.past.contains_key(&it.table)) {
+            let rows = self.restricted(pinned, hidden, condition, &pinned.past, public).await?;
+            past.insert(condition.table.clone(), rows);
+        }
+        public.extend(past);
         Ok(())
     }
 

@@ -95,10 +95,14 @@ fn aggregate_text(view: &CompiledView, index: u16) -> String {
     call.map_or_else(|| "an aggregate".to_owned(), text)
 }
 
-/// Returns true if two definitions without shards have other queries, and at most other indexes.
+/// Returns true if two definitions without shards have other queries, and at most other indexes
+/// or another change log.
 fn differs_only_in_query(former: &ViewDefinition, definition: &ViewDefinition) -> bool {
-    let options =
-        |view: &ViewDefinition| ViewOptions { indexes: Vec::new(), ..view.options.clone() };
+    let options = |view: &ViewDefinition| ViewOptions {
+        indexes: Vec::new(),
+        change_log: None,
+        ..view.options.clone()
+    };
     former.query != definition.query
         && former.dialect == definition.dialect
         && options(former) == options(definition)

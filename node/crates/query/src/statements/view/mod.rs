@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod binding;
+pub(crate) mod change_log;
 mod dataflow_audit;
 pub(crate) mod dataflow_erasure;
 pub(crate) mod dataflow_history;
@@ -11,6 +12,7 @@ pub(crate) mod healing;
 pub mod history;
 mod maintenance;
 mod measures;
+mod readers;
 pub(crate) mod stored_plans;
 pub(crate) mod upgrade;
 
@@ -104,6 +106,9 @@ pub(crate) async fn create_view(
     if let Some(entry) = there.filter(|_| definition.materialized) {
         inherit_indexes(&mut definition, entry.next.as_ref().unwrap_or(&entry.current));
     }
+    if definition.materialized {
+        change_log::assign(context, &mut definition, there).await?;
+    }
     context.check_view_reads(&definition.query)?;
     if !columns.is_empty() {
         name_columns(context, &mut definition, columns)?;
@@ -114,6 +119,9 @@ pub(crate) async fn create_view(
     alluvium_dialect::bytea::check_view(compiled.plan.query())?;
     if definition.materialized {
         check_new(&compiled)?;
+    }
+    if definition.options.change_log.is_some() {
+        change_log::check_columns(&compiled.schema)?;
     }
     let has_column = |column: &IndexColumn| compiled.schema.index_of(&column.name).is_ok();
     definition.options.indexes.retain(|index| index.columns.iter().all(has_column));
@@ -133,7 +141,8 @@ pub(crate) async fn create_view(
     if let Some(entry) = there {
         let known = context.compiler.compiled(&entry.current, &catalog, &views)?;
         let is_materialized = entry.current.definition.materialized;
-        check_replaced(&definition, &compiled, &known, is_materialized, &views)?;
+        check_replaced(&definition, &compiled, is_materialized, &views)?;
+        readers::check_columns(context, &definition, &compiled, &known, &views)?;
         policies::check_policies_allow_replacement(
             context,
             &name,
@@ -383,12 +392,10 @@ pub(crate) fn check_new(compiled: &CompiledView) -> Result<(), SqlError> {
     validation::ordered_windows(compiled.plan.logical(), one_group)
 }
 
-/// Rejects a replacement that changes the kind of view, creates a cycle or changes columns that
-/// other views read.
+/// Rejects a replacement that changes the kind of view or creates a cycle.
 fn check_replaced(
     definition: &ViewDefinition,
     compiled: &CompiledView,
-    known: &CompiledView,
     is_materialized: bool,
     views: &ViewCatalog,
 ) -> Result<(), SqlError> {
@@ -406,26 +413,7 @@ fn check_replaced(
         }
         below.extend(views.get(read).into_iter().flat_map(|entry| &entry.current.definition.reads));
     }
-    let columns = |view: &CompiledView| -> Vec<_> {
-        let fields = view.schema.fields().iter();
-        fields.map(|field| (field.name().clone(), field.data_type().clone())).collect()
-    };
-    if columns(compiled) == columns(known) {
-        return Ok(());
-    }
-    let dependants: Vec<String> = views
-        .values()
-        .filter(|entry| entry.current.definition.reads.contains(name))
-        .map(|entry| entry.current.definition.name.clone())
-        .collect();
-    if dependants.is_empty() {
-        return Ok(());
-    }
-    Err(SqlError::invalid(format!(
-        "the columns of \"{name}\" would change, and {} reads them; drop or replace the views that \
-         read it first",
-        dependants.join(", ")
-    )))
+    Ok(())
 }
 
 fn explain(rows: &[ExplainRow]) -> Result<RecordBatch, SqlError> {
@@ -481,5 +469,11 @@ fn show(views: &ViewCatalog, rights: &Rights) -> Result<RecordBatch, SqlError> {
         .add("replacing", flag(seen().map(|entry| entry.next.is_some())))
         .add("created_at", time(seen().map(|entry| Some(entry.current.created_at))))
         .add("query", column(&|definition| definition.query.clone()))
+        .add(
+            "history",
+            maybe(&|definition| {
+                definition.options.change_log.map(|log| retention_text(Some(log.history)))
+            }),
+        )
         .build()
 }

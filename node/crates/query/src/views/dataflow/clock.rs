@@ -29,7 +29,7 @@ pub(super) struct ViewClock {
     name: String,
     /// The type of the result.
     pub result: DataType,
-    /// Only an audit sets it, to run the query at the time of the stored rows.
+    /// An audit or `AS OF` sets it, to run the query at a chosen time.
     time: SharedTime,
     signature: Signature,
 }

@@ -104,17 +104,10 @@ impl Session {
     /// Records that a statement reaches the engine. Returns its transaction, or `None` if it is to
     /// commit on its own.
     pub(super) fn enter_statement(&mut self) -> Option<Arc<alluvium_query::Transaction>> {
-        let is_first = !std::mem::replace(&mut self.transaction.has_queried, true);
+        self.transaction.has_queried = true;
         let Transaction { status, has_successor, data, .. } = &self.transaction;
         if *status == Status::Idle && !has_successor && data.is_none() {
             return None;
-        }
-        if is_first && self.settings.current.engine.is_above_read_committed {
-            let level = self.settings.values().isolation().to_uppercase();
-            self.notify(&Fault::notice(format!(
-                "{level} is not supported: each statement reads its own snapshot, as under READ \
-                 COMMITTED, and writes are refused"
-            )));
         }
         Some(Arc::clone(self.data()))
     }

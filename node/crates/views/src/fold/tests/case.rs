@@ -178,6 +178,7 @@ impl Shape {
                 sharding: None,
                 final_after: None,
                 idle_after: None,
+                change_log: None,
                 indexes: Vec::new(),
             },
             fingerprint: 7,

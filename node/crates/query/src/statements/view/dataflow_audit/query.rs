@@ -13,12 +13,10 @@ use arrow::datatypes::SchemaRef;
 use datafusion::catalog::TableProvider;
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::datasource::provider_as_source;
-use datafusion::execution::SessionStateBuilder;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, LogicalPlanBuilder, ident, lit};
 use futures::TryStreamExt;
 
 use super::matcher::{Difference, Matcher};
-use crate::catalog::Tables;
 use crate::context::{Context, Pinned, Planning};
 use crate::host::Freshness;
 use crate::scan::snapshot::ReadSnapshot;
@@ -74,7 +72,7 @@ impl<'a> QueryAudit<'a> {
         let mut difference = None;
         if !omits_rows {
             let exact = vec![Certainty::Exact; fields.len()];
-            let planning = self.planning().await?;
+            let planning = self.context.empty_planning().await?;
             match self.compare(planning, &reference.as_written()?, &reference.time, &exact).await {
                 Ok(None) => return Ok(Outcome::Equal { open_columns: Vec::new() }),
                 Ok(found) => difference = found,
@@ -83,7 +81,7 @@ impl<'a> QueryAudit<'a> {
             }
         }
 
-        let mut planning = self.planning().await?;
+        let planning = self.context.empty_planning().await?;
         let settled = reference.settled(&planning.state)?;
         if let Some(difference) = difference.filter(|_| !settled.has_choices) {
             return Ok(Outcome::Differs(difference));
@@ -91,9 +89,7 @@ impl<'a> QueryAudit<'a> {
         let Some(columns) = settled.columns else {
             return Ok(Outcome::NotCompared("its rows depend on the order of the events".into()));
         };
-        let builder = SessionStateBuilder::new_from_existing(planning.state);
-        let builder = builder.with_analyzer_rules(Vec::new()).with_optimizer_rules(Vec::new());
-        planning.state = builder.build();
+        let planning = planning.without_rewrites();
         match self.compare(planning, &settled.plan, &reference.time, &columns).await {
             Ok(None) => {
                 let names = reference.column_names().zip(columns);
@@ -104,11 +100,6 @@ impl<'a> QueryAudit<'a> {
             Err(error) if is_transient(&error) => Err(error),
             Err(error) => Ok(Outcome::NotCompared(format!("it fails: {error}"))),
         }
-    }
-
-    async fn planning(&self) -> Result<Planning, SqlError> {
-        let listed = self.context.listed();
-        self.context.state(&listed, HiddenColumns::Excluded, &[], Tables::new()).await
     }
 
     /// Compares the stored rows with those of `query`, a plan over placeholders. It runs at the
@@ -176,8 +167,7 @@ impl<'a> QueryAudit<'a> {
                 let table = EmptyTable::new(Arc::clone(shown));
                 return Ok(Arc::new(table) as Arc<dyn TableProvider>);
             };
-            let is_own = stream.definition.schema.own_columns().len() == shown.fields().len();
-            let hidden = if is_own { HiddenColumns::Excluded } else { HiddenColumns::Included };
+            let hidden = HiddenColumns::of(stream, shown);
             if let Some(rows) = tables.iter().find(|rows| rows.view.definition.name == name) {
                 return Ok(Arc::new(rows.showing(hidden)));
             }

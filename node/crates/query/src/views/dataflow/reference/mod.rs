@@ -70,8 +70,7 @@ impl Reference {
 
     /// Returns the plan of a statement that has the text of the query.
     pub(crate) fn as_written(&self) -> Result<LogicalPlan, SqlError> {
-        let plan = window_rewrite::rewrite(self.query.clone())?;
-        scalar_subquery::rewrite(set_operations::rewrite(plan)?)
+        as_statement(&self.query)
     }
 
     /// Returns the second reference.
@@ -83,4 +82,10 @@ impl Reference {
         let has_choices = settled.transformed || !columns.as_ref().is_some_and(is_certain);
         Ok(SettledPlan { plan: failures::leave_out(settled.data, state)?, columns, has_choices })
     }
+}
+
+/// Gives the query of a view the rewrites that a statement gets.
+pub(crate) fn as_statement(query: &LogicalPlan) -> Result<LogicalPlan, SqlError> {
+    let plan = window_rewrite::rewrite(query.clone())?;
+    scalar_subquery::rewrite(set_operations::rewrite(plan)?)
 }

@@ -28,6 +28,7 @@ macro_rules! kinds {
 
 kinds! {
     Statement::Read(_) => "read",
+    Statement::ReadAsOf { .. } => "AS OF",
     Statement::Insert { .. } => "INSERT",
     Statement::Change(_) => "UPDATE",
     Statement::ShowIndexes => "SHOW INDEXES",
@@ -41,6 +42,7 @@ kinds! {
     Statement::Catalog(CatalogStatement::Rename(_)) => "RENAME TO",
     Statement::Catalog(CatalogStatement::Alter(_)) => "ALTER STREAM",
     Statement::Catalog(CatalogStatement::SetOwner { .. }) => "OWNER TO",
+    Statement::Catalog(CatalogStatement::SetHistory { .. }) => "SET (history)",
     Statement::Catalog(CatalogStatement::Refresh { .. }) => "REFRESH",
     Statement::Stream(StreamStatement::Undrop { .. }) => "UNDROP STREAM",
     Statement::Stream(StreamStatement::DropProducer { .. }) => "DROP PRODUCER",

@@ -1,0 +1,79 @@
+//! The option `history`, which gives a view a [change log](alluvium_core::change_log).
+
+use std::time::Duration;
+
+use alluvium_core::meta::change_logs::SetChangeLog;
+use alluvium_core::view::{ChangeLog, ViewDefinition, ViewEntry};
+use alluvium_sql::error::SqlError;
+use alluvium_views::fingerprint::hash;
+use arrow::datatypes::Schema;
+
+use crate::context::Context;
+use crate::context::views::unknown;
+
+/// Runs `ALTER MATERIALIZED VIEW … SET (history = …)`, or `RESET (history)` for `None`.
+pub(crate) async fn set_history(
+    context: &Context,
+    name: String,
+    if_exists: bool,
+    history: Option<Duration>,
+) -> Result<(), SqlError> {
+    let views = context.host.views();
+    if if_exists && !views.contains_key(&name) {
+        return Ok(());
+    }
+    context.check_owned(&name)?;
+    let entry = views.get(&name).ok_or_else(|| unknown(&name, &views))?;
+    let mut log = None;
+    if let Some(history) = history {
+        if !newest(entry).options.dataflow {
+            return Err(SqlError::invalid(format!(
+                "view \"{name}\" must be built again to get a history: create or replace it as a \
+                 materialized view WITH (history = '…')"
+            )));
+        }
+        check_columns(&context.compiled_view(&name)?.schema)?;
+        log = Some(ChangeLog { id: log_id(context, &name, Some(entry)).await?, history });
+    } else if newest(entry).options.change_log.is_none() {
+        return Ok(());
+    }
+    Ok(context.host.set_change_log(SetChangeLog { name, log }).await?)
+}
+
+/// Gives a new materialized view its log. A replacement goes on with the log of the view.
+pub(super) async fn assign(
+    context: &Context,
+    definition: &mut ViewDefinition,
+    replaced: Option<&ViewEntry>,
+) -> Result<(), SqlError> {
+    let options = &mut definition.options;
+    match &mut options.change_log {
+        Some(log) => log.id = log_id(context, &definition.name, replaced).await?,
+        None => options.change_log = replaced.and_then(|entry| newest(entry).options.change_log),
+    }
+    options.dataflow |= options.change_log.is_some();
+    Ok(())
+}
+
+/// Refuses the names of the fields that a change has beside the view's columns.
+pub(super) fn check_columns(schema: &Schema) -> Result<(), SqlError> {
+    match ["_change", "_copies"].into_iter().find(|name| schema.index_of(name).is_ok()) {
+        Some(name) => Err(SqlError::invalid(format!(
+            "a view with a history cannot have a column \"{name}\", because its changes have a \
+             field of that name; rename the column with AS"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the id of a view's log, or a new one if it has none.
+async fn log_id(context: &Context, name: &str, entry: Option<&ViewEntry>) -> Result<u64, SqlError> {
+    match entry.and_then(|entry| newest(entry).options.change_log) {
+        Some(log) => Ok(log.id),
+        None => Ok(hash(&format!("{} {name}", context.cluster_time().await?.0))),
+    }
+}
+
+fn newest(entry: &ViewEntry) -> &ViewDefinition {
+    &entry.next.as_ref().unwrap_or(&entry.current).definition
+}
