@@ -418,6 +418,7 @@ impl Starting<'_> {
             cluster,
             peers,
             remote_ends: Default::default(),
+            log_failures: Default::default(),
             warm_up: Default::default(),
             tls: self.state.tls().clone(),
             insecure: config.insecure.clone(),

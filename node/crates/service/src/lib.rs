@@ -18,10 +18,12 @@
 //! 4. [`query_host`] connects the SQL engine to the node, using [`read`] to scan streams.
 //! 5. [`view`] serves key lookups and subscriptions without SQL.
 //! 6. [`subscription`] follows streams, for subscribers and Kafka consumers.
+//! 7. [`change_log`] writes the changes of views to logs, and follows those.
 #![forbid(unsafe_code)]
 
 pub mod append;
 pub mod auth;
+pub mod change_log;
 pub mod client;
 pub mod connector;
 pub mod maintenance;

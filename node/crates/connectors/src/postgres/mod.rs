@@ -4,6 +4,7 @@
 //! parsed like those of `COPY`. Names and values enter SQL only through [`identifier`] and
 //! [`literal`], or as parameters.
 
+mod bookmark;
 mod comparison;
 mod connection;
 mod digits;
@@ -18,6 +19,7 @@ mod tunnel;
 pub(crate) use self::connection::check_settings;
 pub(crate) use self::pool::Pool;
 
+pub use self::bookmark::{Bookmark, Committed};
 pub use self::comparison::Comparison;
 pub use self::connection::Connection;
 pub use self::pool::Pooled;

@@ -10,6 +10,7 @@ use alluvium_formats::wire;
 use alluvium_proto::v1 as proto;
 use alluvium_proto::v1::query_response::Part;
 use alluvium_proto::v1::query_server::Query;
+use alluvium_service::change_log::subscribe_to_view;
 use alluvium_service::client::{ClientContext, Protocol};
 use alluvium_service::node::Node;
 use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
@@ -137,10 +138,10 @@ impl Query for QueryService {
         let requested = convert::subscribe(request);
         self.learn_view(&requested.view).await?;
         let (parts, responses) = mpsc::channel(BATCHES_BUFFERED);
-        let reader = self.reader.clone();
+        let serving = self.node.clone();
         let (node, view) = (self.node.clone(), requested.view.clone());
         self.node.query_runtime.spawn(async move {
-            view::subscribe_filtered(reader.as_ref(), &requested, &[], filter, parts).await;
+            subscribe_to_view(&serving, &requested, &[], filter, parts).await;
         });
         let responses = ReceiverStream::new(responses).flat_map(|message| {
             let responses: Vec<_> = match message {

@@ -14,17 +14,17 @@ use alluvium_core::ids::ViewId;
 use alluvium_core::stream::Frontier;
 use alluvium_formats::print::{Format, to_text};
 use alluvium_query::SqlError;
+use alluvium_service::change_log::subscribe_to_view;
 use alluvium_service::client::ClientContext;
 
 use alluvium_service::view::{
     Begin, Subscribe, SubscriptionMessage, ViewAccessError, ViewReader, VisibleRows,
-    subscribe_filtered,
 };
 use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
 use axum::Extension;
 use axum::extract::{Path, Query, State};
-use axum::http::{StatusCode, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
@@ -58,6 +58,10 @@ pub struct ChangesQuery {
     /// `rides=0:41230,1:41199@17`.
     #[serde(default)]
     from: String,
+    /// True to give events their frontiers as ids, so that an `EventSource` resumes by itself.
+    /// Without that, it repeats the request, and pages rely on getting another snapshot.
+    #[serde(default)]
+    resume: bool,
 }
 
 /// Streams a view's changes until the client disconnects.
@@ -66,12 +70,15 @@ pub async fn changes(
     Extension(requester): Extension<ClientContext>,
     Path(view): Path<String>,
     Query(request): Query<ChangesQuery>,
+    headers: HeaderMap,
 ) -> Result<Response, Failure> {
     let node = super::node(&state)?;
     let visible = node.visible_rows(&requester, &view).await;
     let VisibleRows { allowed, filter } =
         visible.map_err(|error| Failure::of_run("", &error.into()))?;
-    let from = begin(&request.from)?;
+    let has_ids = request.resume;
+    let resumed = headers.get("last-event-id").and_then(|id| id.to_str().ok());
+    let from = begin(resumed.filter(|_| has_ids).unwrap_or(&request.from))?;
     let parameters = super::parameters::parse(&request.parameters)?;
     if node.views.get(&view).is_none() {
         // The view may just have been created through another node.
@@ -81,17 +88,21 @@ pub async fn changes(
     let request = Subscribe { view, condition: request.condition, from };
     let (name, condition) = (request.view.clone(), request.condition.clone());
     let (parts, mut received) = mpsc::channel(PARTS_BUFFERED);
-    let reader = node.view_reader.clone();
-    let keys = keys(reader.as_ref(), &name).map_err(|error| Failure::of_view(&condition, error))?;
+    let serving = node.clone();
+    let keys = keys(node.view_reader.as_ref(), &name)
+        .map_err(|error| Failure::of_view(&condition, error))?;
     node.query_runtime.spawn(async move {
-        subscribe_filtered(reader.as_ref(), &request, &parameters, filter, parts).await
+        subscribe_to_view(&serving, &request, &parameters, filter, parts).await
     });
     let begun = match received.recv().await {
         Some(Ok(part)) => event(Ok(part), &keys, &condition),
         Some(Err(error)) => return Err(Failure::of_view(&condition, error)),
         None => return Err(Failure::internal("the subscription ended before it began")),
     };
-    let rest = ReceiverStream::new(received).map(move |part| event(part, &keys, &condition));
+    let rest = ReceiverStream::new(received).map(move |part| {
+        let id = part.as_ref().ok().filter(|_| has_ids).and_then(event_id);
+        id.into_iter().fold(event(part, &keys, &condition), Event::id)
+    });
     let events = futures::stream::once(async move { begun }).chain(rest);
     let node = node.clone();
     let events = subscription_end::until(events, async move {
@@ -146,6 +157,12 @@ fn event(
     let failed = |failure: Failure| ("failure", failure.document().to_string());
     let (name, text) = named.unwrap_or_else(failed);
     Event::default().event(name).data(text)
+}
+
+/// Returns the frontier of a message as `from` takes it.
+fn event_id(message: &SubscriptionMessage) -> Option<String> {
+    let SubscriptionMessage::Changes { frontier, view, .. } = message else { return None };
+    frontier.as_ref().map(|(stream, frontier)| Begin::text_of(stream, frontier, *view))
 }
 
 fn columns(schema: &Schema, keys: &[bool]) -> String {

@@ -2,6 +2,7 @@
 //!
 //! A raw stream returns the bytes that it was given, and any other its rows as JSON. A record's
 //! offset is its `_offset`. Events that a row policy hides leave gaps, as compaction does in Kafka.
+//! A view returns the changes in its log.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,6 +19,7 @@ use alluvium_formats::sql::ddl;
 use alluvium_query::SqlError;
 use alluvium_query::host::Freshness;
 use alluvium_runtime::ingest::streams::ServedStream;
+use alluvium_service::change_log;
 use alluvium_service::subscription::reader::{PartitionReader, Read, held_offsets};
 use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::cast;
@@ -57,6 +59,7 @@ pub(super) struct Cursors(BTreeMap<(StreamId, PartitionNumber), Cursor>);
 
 struct Cursor {
     reader: PartitionReader,
+    is_view: bool,
     /// The records that were read and did not fit the last response, and the offsets they cover.
     left: (Range<Offset>, Vec<Record>),
     /// The end that the partition's owner last reported. This node may not have reached it.
@@ -100,11 +103,7 @@ impl Cursors {
                     let served = served.as_ref().map_err(Refusal::clone)?;
                     let key = (served.stream.id, topics::partition(served, asked.partition)?);
                     let open = before.remove(&key).filter(|it| it.reader.present().is_ok());
-                    let mut cursor = open.unwrap_or_else(|| Cursor {
-                        reader: PartitionReader::new(topics.node(), &topics.by, served, key.1),
-                        left: Default::default(),
-                        confirmed: None,
-                    });
+                    let mut cursor = open.unwrap_or_else(|| Cursor::new(topics, served, key.1));
                     let data = cursor.read(topics, (served, key.1), asked, &mut room).await?;
                     self.0.insert(key, cursor);
                     Ok(data)
@@ -122,6 +121,13 @@ impl Cursors {
 }
 
 impl Cursor {
+    fn new(topics: &Topics, served: &Arc<ServedStream>, partition: PartitionNumber) -> Cursor {
+        let is_view = topics.is_view(served);
+        let reader =
+            PartitionReader::new(topics.node(), &topics.reader(is_view), served, partition);
+        Cursor { reader, is_view, left: Default::default(), confirmed: None }
+    }
+
     async fn read(
         &mut self,
         topics: &Topics,
@@ -145,6 +151,12 @@ impl Cursor {
         while bytes.len() < limit {
             if self.left.0.start != next || self.left.0.is_empty() {
                 self.left = match self.reader.read(next).await? {
+                    Read::Events { rows, next: end } if self.is_view => {
+                        let log = &served.stream.definition.name;
+                        let records =
+                            change_log::topic::records(topics.node(), &topics.by, log, &rows);
+                        (next..end, Box::pin(records).await?)
+                    }
                     Read::Events { rows, next: end } => {
                         (next..end, records_of(&served.stream.definition, &rows)?)
                     }
@@ -271,7 +283,7 @@ async fn offset_at(
          WHERE _partition = {partition}) AS records WHERE ms >= {time} ORDER BY _offset LIMIT 1",
         ddl::qualified(&definition.name)
     );
-    let engine = topics.node().statements.engine(&topics.by.caller);
+    let engine = topics.node().statements.engine(&topics.reader(topics.is_view(served)).caller);
     let batches = engine.run(&sql, Freshness::Linearizable).await?.collect().await?;
     let number = |rows: &RecordBatch, at| rows.column(at).as_primitive::<Int64Type>().value(0);
     let found = batches.iter().find(|rows| rows.num_rows() != 0);

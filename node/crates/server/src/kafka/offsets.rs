@@ -124,7 +124,10 @@ fn committed_partitions(topics: &Topics, stored: &[Commit]) -> Vec<(TopicName, V
     let streams = topics.node().streams.all();
     let all = streams.iter().map(|(name, served)| {
         let own = stored.iter().filter(|it| it.stream == served.stream.id);
-        (TopicName(name.clone().into()), Vec::from_iter(own.map(|it| it.partition.0.cast_signed())))
+        (
+            TopicName(topics.topic_name(name).into()),
+            Vec::from_iter(own.map(|it| it.partition.0.cast_signed())),
+        )
     });
     all.filter(|(_, indexes)| !indexes.is_empty()).collect()
 }

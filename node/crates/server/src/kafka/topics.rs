@@ -7,10 +7,12 @@ use std::sync::Arc;
 use alluvium_connectors::kafka::{check_topic, raw};
 use alluvium_core::ids::{NodeId, PartitionNumber};
 use alluvium_core::meta::access::Privilege;
+use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::check_table_name;
 use alluvium_formats::rows::BATCH_BYTES_MAX;
 use alluvium_formats::sql::ddl;
 use alluvium_runtime::ingest::streams::ServedStream;
+use alluvium_service::change_log::{log_of, view_of};
 use alluvium_service::client::{ClientContext, Protocol};
 use alluvium_service::node::Node;
 use alluvium_service::statement::{StatementError, StatementRequest};
@@ -62,12 +64,12 @@ impl Topics {
         let invalid = |reason: String| Refusal::new(Code::InvalidTopicException, reason);
         check_topic(topic).map_err(|error| invalid(error.to_string()))?;
         let mut name = topic.to_owned();
-        if self.node().streams.get(topic).is_none() {
+        if self.node().streams.get(topic).is_none() && log_of(self.node(), topic).is_none() {
             let prefix = if topic.as_bytes()[0].is_ascii_alphabetic() { "" } else { "topic_" };
             name = prefix.to_owned() + &topic.to_ascii_lowercase().replace(['.', '-'], "_");
         }
         check_table_name(&name).map_err(|error| invalid(error.to_string()))?;
-        if is_internal(&name) {
+        if is_internal(&name) || view_of(self.node(), &name).is_some() {
             return Err(invalid(format!("the name {name} is reserved")));
         }
         Ok(self.node().streams.present_name(&name).into_owned())
@@ -78,7 +80,30 @@ impl Topics {
         let name = self.stream_name(topic)?;
         let allowed = self.node().allowed(&self.by, privilege, &name).await;
         allowed.map_err(|refused| Refusal::new(Code::TopicAuthorizationFailed, refused))?;
-        Ok(self.node().appends.stream(&name).await?)
+        let stream = match log_of(self.node(), &name) {
+            Some(log) if privilege == Privilege::Select => log.stream_name(),
+            Some(_) => {
+                return Err(Refusal::new(Code::InvalidTopicException, "a view takes no records"));
+            }
+            None => name,
+        };
+        Ok(self.node().appends.stream(&stream).await?)
+    }
+
+    /// Returns the name under which clients know a stream. A change log has that of its view.
+    pub fn topic_name(&self, stream: &str) -> String {
+        view_of(self.node(), stream).map_or_else(|| stream.into(), |it| it.definition.name.clone())
+    }
+
+    /// Returns true if an opened topic is the change log of a view.
+    pub fn is_view(&self, served: &ServedStream) -> bool {
+        view_of(self.node(), &served.stream.definition.name).is_some()
+    }
+
+    /// Returns the client that reads the events of a topic. Only the node may read those of a view,
+    /// whose privileges and policies apply to the decoded rows.
+    pub fn reader(&self, is_view: bool) -> ClientContext {
+        if is_view { ClientContext::new(Caller::Unrestricted, None) } else { self.by.clone() }
     }
 
     /// Like [`Topics::open`], for a client that reads. The log of a table is not for reading.
@@ -93,6 +118,9 @@ impl Topics {
     /// Like [`Topics::open`], for a client that may read or write, or may create the missing topic.
     async fn describe(&self, topic: &str) -> Result<Arc<ServedStream>> {
         let (name, rights) = (self.stream_name(topic)?, self.node().guard.rights(&self.by.caller));
+        if log_of(self.node(), &name).is_some() {
+            return self.open(topic, Privilege::Select).await;
+        }
         if rights.on_table(Privilege::Insert, &name).is_ok()
             || rights.on_cluster(Privilege::Create).is_ok()
                 && self.node().streams.get(&name).is_none()
@@ -116,12 +144,14 @@ impl Topics {
             }
             None => {
                 let (rights, streams) = (node.guard.rights(&self.by.caller), node.streams.all());
-                let may_use =
-                    |name| rights.sees(name) || rights.on_table(Privilege::Insert, name).is_ok();
-                for (name, served) in
-                    streams.iter().filter(|it| may_use(it.0) && !is_internal(it.0))
-                {
-                    found.push((TopicName(name.clone().into()), Ok(Arc::clone(served))));
+                let may_use = |name: &str| {
+                    rights.sees(name) || rights.on_table(Privilege::Insert, name).is_ok()
+                };
+                for (stream, served) in streams.iter() {
+                    let name = self.topic_name(stream);
+                    if may_use(&name) && !is_internal(&name) {
+                        found.push((TopicName(name.into()), Ok(Arc::clone(served))));
+                    }
                 }
             }
         }

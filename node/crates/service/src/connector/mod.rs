@@ -9,7 +9,7 @@
 //! | `source::postgres` | PostgreSQL into tables | the position in its ledger | the attempt in that ledger, and a lock |
 //! | `source::postgres_comparison` | the same, by comparing | nothing | the producer's epoch |
 //! | `source::files` | files into a stream | its table of files | the producer's epoch |
-//! | `sink::postgres` | a view into PostgreSQL | a comparison | an advisory lock |
+//! | `sink::postgres` | a view into PostgreSQL | the position that it commits there, or a comparison | the attempt beside that position, and an advisory lock |
 //! | `sink::files` | a stream into Parquet | the appends that its files list | files that are never replaced |
 //! | `source::kafka` | Kafka into a stream | the positions of its producers | their epochs |
 //! | `sink::kafka` | a view into Kafka | a comparison | a check before each write |
@@ -33,6 +33,7 @@ use alluvium_core::time::Time;
 use tokio::task::{JoinHandle, JoinSet};
 
 use self::task::Task;
+use crate::change_log::log_of;
 use crate::node::Node;
 
 pub(crate) use self::sink::webhook::ledger_of_sink;
@@ -54,6 +55,7 @@ struct Premises {
     /// True for a source that replicates, once it has gates and transactions.
     has_gates: bool,
     view: Option<ViewId>,
+    change_log: Option<u64>,
     is_permitted: bool,
     /// The last change to this node's liveness or state. Another node may have run the task before
     /// that, even if this one has noticed no move.
@@ -148,6 +150,7 @@ impl Premises {
             has_gates: object.replication_link().is_some()
                 && SCHEMA_SOURCES <= cluster.known().version,
             view: task.node.views.catalog().get(&task.link.local).map(|entry| entry.current.id),
+            change_log: log_of(&task.node, &task.link.local).map(|log| log.id),
             is_permitted: task.check_privileges().is_ok(),
             member_since: cluster.known().members.get(&cluster.me()).map(|me| me.changed_at),
             stand_ins: object.stand_in.count,

@@ -1,5 +1,5 @@
 //! Compacts the partitions of tables that this node owns, and erases from all its replicas what
-//! compaction has made obsolete.
+//! compaction has made obsolete, or the trimming of a change log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::view::ChangeLog;
 use alluvium_dataflow::copies::{CopyStatus, Dataflows};
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_store::StoreError;
@@ -19,6 +20,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The number of rounds within the history of a table.
 const ROUNDS_PER_HISTORY: u32 = 4;
+
+/// The interval of the rounds on a change log. A `DELETE` trims it long before its history ends.
+const CHANGE_LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The longest wait for the first round after a start, and for another after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -79,14 +83,13 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
         let ids = BTreeSet::from_iter(streams.values().map(|served| served.stream.id));
         tables.retain(|id, _| ids.contains(id));
         for served in streams.values() {
-            let Some(options) = served.stream.definition.schema.table() else { continue };
+            let Some(interval) = round_interval(served) else { continue };
             let first = || Rounds {
                 last: Stopwatch::start(),
                 has_succeeded: false,
                 erased: Erased::default(),
             };
             let rounds = tables.entry(served.stream.id).or_insert_with(first);
-            let interval = options.history / ROUNDS_PER_HISTORY;
             let wait = if rounds.has_succeeded { interval } else { interval.min(RETRY_DELAY) };
             if wait <= rounds.last.elapsed() {
                 let outcome = round(&node, &dataflows, served, &mut rounds.erased).await;
@@ -101,13 +104,26 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
     }
 }
 
+/// Returns `None` unless the stream is a table, or a change log that has been trimmed here.
+fn round_interval(served: &ServedStream) -> Option<Duration> {
+    let stream = &served.stream.definition;
+    if let Some(options) = stream.schema.table() {
+        return Some(options.history / ROUNDS_PER_HISTORY);
+    }
+    ChangeLog::id_of(&stream.name)?;
+    (Offset::ZERO < served.partitions[0].log()?.view().start).then_some(CHANGE_LOG_INTERVAL)
+}
+
 async fn round(
     node: &Arc<Node>,
     dataflows: &Dataflows,
     table: &Arc<ServedStream>,
     erased: &mut Erased,
 ) -> Result<(), String> {
-    let mut views = Vec::from_iter(dataflows.copies().into_iter().map(|(view, _)| view));
+    // No dataflow reads a change log.
+    let copies =
+        if table.stream.definition.schema.is_table() { dataflows.copies() } else { Vec::new() };
+    let mut views = Vec::from_iter(copies.into_iter().map(|(view, _)| view));
     views.dedup();
     let reads_it = |copy: &CopyStatus| copy.progress.frontiers.contains_key(&table.stream.id);
     views.retain(|view| dataflows.statuses(*view).iter().any(|(_, copy)| reads_it(copy)));

@@ -15,9 +15,9 @@ use alluvium_dataflow::copies::Dataflows;
 use tokio::runtime::Handle;
 
 use crate::node::{Node, dataflows, flush_reports, warm_up};
-use crate::{connector, tiering};
+use crate::{change_log, connector, tiering};
 
-/// Starts these loops, and those of the dataflows, the connectors and tiering.
+/// Starts these loops, and those of the dataflows, the change logs, the connectors and tiering.
 pub fn start(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &Handle) {
     warm_up::start(node, &dataflows);
     node.query_runtime.spawn(erasure::run(node.clone()));
@@ -27,6 +27,7 @@ pub fn start(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &Handle) {
     node.query_runtime.spawn(stored_plans::run(node.clone()));
     node.query_runtime.spawn(view_healing::run(node.clone()));
     node.query_runtime.spawn(view_upgrade::run(node.clone()));
+    node.query_runtime.spawn(change_log::upkeep::run(node.clone()));
     node.query_runtime.spawn(connector::run(node.clone()));
     if let Some(tier) = &node.tier {
         io.spawn(tiering::run(node.clone(), tier.clone()));

@@ -10,6 +10,7 @@ pub mod flush_reports;
 pub mod gauges;
 pub mod warm_up;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,7 @@ use alluvium_runtime::peer::Peers;
 use alluvium_runtime::transaction::Transactions;
 use alluvium_runtime::view::Views;
 use alluvium_store::Store;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -127,6 +129,8 @@ pub struct Node {
     pub remote_ends: RemoteEnds,
     /// The copies of tables and dataflows that must catch up before the node is ready.
     pub warm_up: WarmUp,
+    /// The warning about each change log that this node should write and cannot, by its stream.
+    pub log_failures: Mutex<BTreeMap<String, String>>,
     /// The TLS configuration.
     pub tls: Arc<Tls>,
     /// The configuration keys of unencrypted listeners that other machines can reach.
@@ -329,6 +333,7 @@ impl Node {
             warnings.extend(stream.missing_site());
         }
         warnings.extend(self.dataflow_warnings());
+        warnings.extend(self.log_failures.lock().values().cloned());
         warnings
     }
 }

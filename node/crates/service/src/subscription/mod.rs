@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
-use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Frontier;
@@ -47,7 +47,7 @@ use crate::client::ClientContext;
 use crate::node::Node;
 use crate::read::cut;
 use crate::view::groups::{keep, mask};
-use crate::view::optional_condition;
+use crate::view::{Begin, optional_condition};
 
 pub use self::position::Position;
 
@@ -145,8 +145,7 @@ struct Follower {
 
 impl std::fmt::Display for Reached {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let places = self.frontier.0.iter().map(|(number, offset)| format!("{number}:{offset}"));
-        write!(f, "{}={}@{}", self.stream, Vec::from_iter(places).join(","), self.id.0)
+        f.write_str(&Begin::text_of(&self.stream, &self.frontier, ViewId(self.id.0)))
     }
 }
 

@@ -19,7 +19,7 @@ pub const CHUNK_BYTES: usize = 2 << 20;
 /// The name of the column that marks a row as an upsert or a removal.
 pub const CHANGE: &str = "_change";
 pub(crate) const UPSERT: &str = "upsert";
-pub(super) const REMOVE: &str = "remove";
+pub(crate) const REMOVE: &str = "remove";
 
 /// A subscription request.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ pub enum SubscriptionMessage {
         batch: Option<RecordBatch>,
         /// The source stream and the frontier reached. Set only on the last chunk of a poll.
         frontier: Option<(String, Frontier)>,
-        /// The view generation to which the rows belong.
+        /// The view generation to which the rows belong, or the epoch of its change log.
         view: ViewId,
     },
 }
@@ -76,7 +76,7 @@ pub(super) struct Disconnected;
 pub(super) struct Sender {
     /// The `_change` column, followed by the view's columns.
     schema: SchemaRef,
-    view: ViewId,
+    pub view: ViewId,
     pub parts: Parts,
 }
 
@@ -86,6 +86,13 @@ impl Begin {
     pub fn after(text: &str) -> Option<Begin> {
         let NamedFrontier { stream, frontier, view } = text.parse().ok()?;
         Some(Begin::Frontier { stream, frontier, view })
+    }
+
+    /// Returns the text that [`Begin::after`] parses.
+    #[must_use]
+    pub fn text_of(stream: &str, frontier: &Frontier, view: ViewId) -> String {
+        let places = frontier.0.iter().map(|(number, offset)| format!("{number}:{offset}"));
+        format!("{stream}={}@{}", Vec::from_iter(places).join(","), view.0)
     }
 }
 

@@ -19,6 +19,8 @@ pub mod node_reader;
 pub mod partitions;
 mod policy;
 mod reader;
+pub(crate) mod replays;
+pub(crate) mod row_sender;
 pub mod shared_feeds;
 mod stored_changes;
 mod stored_keys;
@@ -30,6 +32,7 @@ pub use self::changes::{Begin, CHANGE, CHUNK_BYTES, Parts, Subscribe, Subscripti
 pub use self::groups::{Finish, KeyError, RawKeys, ReadKeys, ViewGroups};
 pub use self::lookup::{Lookup, LookupResult, lookup};
 pub use self::policy::VisibleRows;
+pub(crate) use self::policy::under_policies;
 pub(crate) use self::reader::optional_condition;
 pub use self::reader::{GroupsChanged, GroupsRead, ViewAccessError, ViewReader, Wait};
 pub use self::subscribe::{subscribe, subscribe_filtered};

@@ -11,6 +11,7 @@ use alluvium_query::{RowFilter, SqlError, SubscriptionFilter};
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 
+use super::changes::{Begin, Parts, Subscribe};
 use super::groups::{ViewGroups, keep};
 use super::reader::{GroupsChanged, ViewAccessError};
 
@@ -55,8 +56,42 @@ pub(super) async fn visible_changes(
     Ok(filter_record_batch(&rows, &filter.passes(&rows).await?)?)
 }
 
+/// Runs `follow` for as long as the subqueries of the subscriber's policies keep their rows. An
+/// error is sent to `parts` as the last message.
+pub(crate) async fn under_policies<F: Future<Output = Result<(), ViewAccessError>>>(
+    request: &Subscribe,
+    filter: Option<Arc<RowFilter>>,
+    parts: &Parts,
+    follow: impl FnOnce(Option<Arc<SubscriptionFilter>>) -> F,
+) {
+    let outcome = async {
+        let Some(filter) = filter else { return follow(None).await };
+        let filter = Arc::new(SubscriptionFilter::start(filter).await?);
+        if !filter.has_subqueries() {
+            return follow(Some(filter)).await;
+        }
+        // Nothing tells which rows the subqueries had at that frontier.
+        if let Begin::Frontier { .. } = request.from {
+            let reason = format!(
+                "the policy on \"{}\" has a subquery, whose result may have changed since that \
+                 frontier; subscribe again FROM SNAPSHOT",
+                request.view
+            );
+            return Err(SqlError::out_of_range(reason).into());
+        }
+        tokio::select! {
+            outcome = follow(Some(Arc::clone(&filter))) => outcome,
+            error = outdated(&filter) => Err(error.into()),
+        }
+    };
+    if let Err(error) = outcome.await {
+        // The send fails only if the subscriber is gone.
+        let _ = parts.send(Err(error)).await;
+    }
+}
+
 /// Completes when the subqueries of a filter have other rows, or cannot be read.
-pub(super) async fn outdated(filter: &SubscriptionFilter) -> SqlError {
+async fn outdated(filter: &SubscriptionFilter) -> SqlError {
     loop {
         tokio::time::sleep(SUBQUERY_POLL).await;
         if let Err(error) = filter.check_current().await {

@@ -1,4 +1,4 @@
-//! Reads the changes of a fold or stream once for all subscribers that have a key.
+//! Reads the changes of a fold, stream or change log once for all subscribers that have a key.
 //!
 //! One task for each source follows it from the present and publishes to a [`Feed`], which finds
 //! the subscribers of each row. The task ends when it has no subscribers, or meets anything
@@ -37,7 +37,7 @@ pub(crate) struct SharedFeeds {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Source {
     pub stream: StreamId,
-    /// The generation of a fold over the stream, or `None` for its events.
+    /// The generation of a fold over the stream, the epoch of a change log, or `None` for events.
     pub view: Option<ViewId>,
     /// The columns, which a stream can change.
     pub schema: SchemaRef,

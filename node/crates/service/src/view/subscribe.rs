@@ -18,17 +18,18 @@ use alluvium_dataflow::routing::Key;
 use arrow::datatypes::SchemaRef;
 
 use alluvium_query::host::Freshness;
-use alluvium_query::{Literal, RowFilter, SqlError, SubscriptionFilter};
+use alluvium_query::{Literal, RowFilter, SubscriptionFilter};
 use alluvium_views::fold::{Evaluate, EvaluateError, Keys};
 use arrow::array::RecordBatch;
 
 use super::changes::{Begin, Disconnected, Parts, REMOVE, Sender, Subscribe, UPSERT};
 use super::finality::Finality;
 use super::groups::{ViewGroups, keep, mask};
-use super::policy::{GroupPolicy, outdated};
+use super::policy::{GroupPolicy, under_policies};
 use super::reader::{
     GroupsChanged, GroupsRead, ViewAccessError, ViewReader, Wait, optional_condition,
 };
+use super::row_sender::{RowSender, until_end};
 use super::shared_feeds::{KeyedReader, Next};
 use super::{keyed_groups, stored_changes};
 
@@ -64,39 +65,8 @@ pub async fn subscribe_filtered(
     filter: Option<Arc<RowFilter>>,
     parts: Parts,
 ) {
-    let done = follow_while_allowed(reader, request, parameters, filter, &parts);
-    if let Err(error) = done.await {
-        // The send fails only if the subscriber is gone.
-        let _ = parts.send(Err(error)).await;
-    }
-}
-
-/// Streams changes for as long as the subqueries of the subscriber's policies keep their rows.
-async fn follow_while_allowed(
-    reader: &dyn ViewReader,
-    request: &Subscribe,
-    parameters: &[Literal],
-    filter: Option<Arc<RowFilter>>,
-    parts: &Parts,
-) -> Result<(), ViewAccessError> {
-    let Some(filter) = filter else { return begin(reader, request, parameters, None, parts).await };
-    let filter = Arc::new(SubscriptionFilter::start(filter).await?);
-    if !filter.has_subqueries() {
-        return begin(reader, request, parameters, Some(filter), parts).await;
-    }
-    // Nothing tells which rows the subqueries had at that frontier.
-    if let Begin::Frontier { .. } = request.from {
-        let reason = format!(
-            "the policy on \"{}\" has a subquery, whose result may have changed since that \
-             frontier; subscribe again FROM SNAPSHOT",
-            request.view
-        );
-        return Err(SqlError::out_of_range(reason).into());
-    }
-    tokio::select! {
-        outcome = begin(reader, request, parameters, Some(Arc::clone(&filter)), parts) => outcome,
-        error = outdated(&filter) => Err(error.into()),
-    }
+    let follow = |filter| begin(reader, request, parameters, filter, &parts);
+    under_policies(request, filter, &parts, follow).await;
 }
 
 async fn begin(
@@ -110,7 +80,9 @@ async fn begin(
         |columns: &SchemaRef| optional_condition(reader, columns, &request.condition, parameters);
     if let Some((engine, rows)) = reader.stored(&request.view)? {
         let condition = condition(&rows.schema)?;
-        return stored_changes::follow((engine, &rows), request, filter, condition, parts).await;
+        let sender = RowSender::new(&request.view, &rows, filter, condition, parts);
+        let subscription = stored_changes::Subscription { engine, sender };
+        return until_end(parts, Box::pin(subscription.run(&request.from))).await;
     }
     let view = reader.groups(&request.view)?;
     if let Some(hidden) = view.hidden_key() {

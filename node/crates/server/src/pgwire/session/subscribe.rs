@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use alluvium_formats::sql::subscribe::{self, Start};
 use alluvium_query::{CommandTag, ErrorKind, SqlError};
+use alluvium_service::change_log::subscribe_to_view;
 use alluvium_service::client::ClientContext;
 use alluvium_service::node::Node;
 use alluvium_service::statement::{RunningStatement, StatementError};
@@ -103,11 +104,10 @@ async fn of_view(
             .await
             .map_err(SqlError::from)?;
     }
-    let reader = node.view_reader.clone();
+    let serving = node.clone();
     let (parts, mut messages) = mpsc::channel(1);
-    node.query_runtime.spawn(async move {
-        view::subscribe_filtered(reader.as_ref(), &request, &[], filter, parts).await
-    });
+    node.query_runtime
+        .spawn(async move { subscribe_to_view(&serving, &request, &[], filter, parts).await });
     let SubscriptionMessage::Schema(columns) = next(&mut messages).await? else {
         return Err(internal("the subscription began without its columns").into());
     };
@@ -168,11 +168,7 @@ async fn forward(
             continue;
         };
         let Some(batch) = batch else { continue };
-        let frontier = frontier.map(|(stream, frontier)| {
-            let offsets =
-                frontier.0.iter().map(|(partition, end)| format!("{}:{}", partition.0, end.0));
-            format!("{stream}={}@{}", Vec::from_iter(offsets).join(","), view.0)
-        });
+        let frontier = frontier.map(|(stream, at)| view::Begin::text_of(&stream, &at, view));
         let batch = marked(schema, &batch, frontier.as_deref())?;
         rows.send(Ok(batch)).await.map_err(|_| SqlError::cancelled())?;
     }

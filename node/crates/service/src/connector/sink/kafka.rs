@@ -10,13 +10,13 @@ use alluvium_connectors::kafka::{Polled, Reader, Record, Writer};
 use alluvium_formats::print::{Format, to_text};
 use arrow::array::RecordBatch;
 use bytes::Bytes;
-use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::files::frontier_text;
-use super::postgres::{Messages, is_upsert};
+use super::postgres::is_upsert;
+use super::subscription::{Messages, with_changes};
 use crate::connector::task::{Result, Task, TaskError};
-use crate::view::{Begin, Subscribe, SubscriptionMessage, ViewReader, subscribe};
+use crate::view::{Begin, SubscriptionMessage, ViewReader};
 
 /// The header that holds the view's name.
 const VIEW_HEADER: &str = "alluvium.view";
@@ -54,17 +54,7 @@ pub(in crate::connector) async fn run(task: &Task, key: Option<&[String]>) -> Re
     let keys = published(&connectors.kafka_reader(&settings, &topic).await?, &view).await?;
     let (writer, changed) = (connectors.kafka_writer(&settings, &topic).await?, HashMap::new());
     let mut publisher = Publisher { task, writer, key, counts_rows, has_copies, keys, changed };
-    let request = Subscribe { view, condition: String::new(), from: Begin::Snapshot };
-    let (sender, messages) = mpsc::channel(4);
-    let subscription = async {
-        subscribe(task.node.view_reader.as_ref(), &request, sender).await;
-        // Its last message says why it has ended.
-        std::future::pending().await
-    };
-    tokio::select! {
-        ended = subscription => ended,
-        ended = publisher.follow(messages) => ended,
-    }
+    with_changes(task, Begin::Snapshot, |messages| publisher.follow(messages)).await
 }
 
 /// Returns the key's columns, and the flags `counts_rows` and `has_copies` of a [`Publisher`].

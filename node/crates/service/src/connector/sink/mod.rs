@@ -5,4 +5,5 @@ pub(super) mod files;
 pub(super) mod kafka;
 pub(super) mod postgres;
 mod postgres_watch;
+mod subscription;
 pub(super) mod webhook;

@@ -1,29 +1,28 @@
 //! Keeps a table in PostgreSQL equal to a view or table here.
 //!
-//! Each attempt starts with all rows and changes those that differ, so it needs no position. After
-//! that, the changes up to each frontier are one transaction. If somebody else empties or replaces
-//! the table, the attempt ends, and the next one fills it again.
+//! The changes up to each frontier are one transaction. For a view with a change log, that also
+//! stores the frontier, from which the next attempt resumes. Any other attempt starts with all rows
+//! and changes those that differ. If somebody else empties or replaces the table, the attempt ends,
+//! and the next one fills it again.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 
-use alluvium_connectors::postgres::{Connection, Target};
+use alluvium_base::clock::Stopwatch;
+use alluvium_connectors::postgres::{Bookmark, Committed, Connection, Target};
+use alluvium_core::foreign::Remote;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt64Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::Schema;
 use arrow::row::{RowConverter, Rows, SortField};
-use tokio::sync::mpsc;
 
 use super::files::frontier_text;
 use super::postgres_watch::{CHECK_INTERVAL, TargetWatch};
+use super::subscription::{Messages, with_changes};
+use crate::change_log::log_of;
 use crate::connector::task::{Result, Task, TaskError};
 use crate::view::changes::UPSERT;
-use crate::view::subscribe;
-use crate::view::{Begin, Subscribe, SubscriptionMessage};
-use crate::view::{ViewAccessError, ViewReader};
-
-pub(super) type Messages =
-    mpsc::Receiver<std::result::Result<SubscriptionMessage, ViewAccessError>>;
+use crate::view::{Begin, SubscriptionMessage, ViewAccessError, ViewReader};
 
 struct Mirror<'a> {
     connection: &'a Connection,
@@ -31,28 +30,28 @@ struct Mirror<'a> {
     /// The hashes of the keys of a fold's groups, whose changes do not say which groups are new.
     /// `None` for a table or a dataflow, whose changes count rows.
     groups: Option<HashSet<u64>>,
+    bookmark: Option<Bookmark>,
 }
 
 pub(in crate::connector) async fn run(task: &Task) -> Result<()> {
     let connection = &task.connect().await?;
     connection.take_over(&task.remote_name()).await?;
-    task.copying();
-    let mut mirror = Mirror::new(task, connection).await?;
-    let request = Subscribe {
-        view: task.link.local.clone(),
-        condition: String::new(),
-        from: Begin::Snapshot,
-    };
-    let (sender, messages) = mpsc::channel(4);
-    let subscription = async {
-        subscribe(task.node.view_reader.as_ref(), &request, sender).await;
-        // Its last message says why it has ended.
-        std::future::pending().await
-    };
-    tokio::select! {
-        ended = subscription => ended,
-        ended = mirror.follow(task, messages) => ended,
+    let mirror = &mut Mirror::new(task, connection).await?;
+    if let Some((from, watch)) = mirror.claim(task).await? {
+        use ViewAccessError::{Forgotten, Replaced};
+        match with_changes(task, from, |messages| mirror.follow(task, messages, watch)).await {
+            Err(TaskError::View(Forgotten { .. } | Replaced { .. })) => {}
+            // The log keeps a row that the table refuses, even after it has been corrected.
+            Err(error) if error.is_due_to_data() => drop(connection.query("ROLLBACK").await?),
+            ended => return ended,
+        }
     }
+    task.copying();
+    let copy_and_follow = |mut messages| async move {
+        let Some(watch) = mirror.replace(task, &mut messages).await? else { return Ok(()) };
+        mirror.follow(task, messages, watch).await
+    };
+    with_changes(task, Begin::Snapshot, copy_and_follow).await
 }
 
 impl<'a> Mirror<'a> {
@@ -63,24 +62,65 @@ impl<'a> Mirror<'a> {
             let groups = reader.groups(name)?;
             let target = Target::new(&table, &groups.schema)?;
             check_key(&target, &groups.schema, &groups.primary_key())?;
-            return Ok(Mirror { connection, target, groups: Some(HashSet::new()) });
+            return Ok(Mirror { connection, target, groups: Some(HashSet::new()), bookmark: None });
         };
-        Ok(Mirror { connection, target: Target::new(&table, &rows.schema)?, groups: None })
+        Ok(Mirror {
+            connection,
+            target: Target::new(&table, &rows.schema)?,
+            groups: None,
+            bookmark: None,
+        })
     }
 
-    async fn follow(&mut self, task: &Task, mut messages: Messages) -> Result<()> {
-        let Some(mut watch) = self.replace(task, &mut messages).await? else { return Ok(()) };
+    /// Takes the bookmark of a view with a change log. Returns the point from which to resume, if
+    /// the table is as the last attempt has left it.
+    async fn claim(&mut self, task: &Task) -> Result<Option<(Begin, TargetWatch)>> {
+        let Remote::Table { schema, .. } = &task.link.remote else { return Ok(None) };
+        if log_of(&task.node, &task.link.local).is_none() {
+            return Ok(None);
+        }
+        let claimed = Bookmark::claim(self.connection, schema, &task.remote_name()).await?;
+        let Some((bookmark, committed)) = claimed else {
+            let name = &task.object.name;
+            tracing::warn!(name, "a sink may not store its position; see docs/FEDERATION.md");
+            return Ok(None);
+        };
+        self.bookmark = Some(bookmark);
+        let Some(committed) = committed else { return Ok(None) };
+        let watch = TargetWatch::start(&self.target, self.connection).await?;
+        let from = Begin::after(&committed.frontier);
+        let from = from.filter(|_| watch.description() == committed.target);
+        if let Some(Begin::Frontier { frontier, .. }) = &from {
+            task.reached(frontier_text(frontier), None);
+        }
+        Ok(from.map(|from| (from, watch)))
+    }
+
+    async fn follow(
+        &mut self,
+        task: &Task,
+        mut messages: Messages,
+        mut watch: TargetWatch,
+    ) -> Result<()> {
         let mut changes = Vec::new();
+        let mut committed = Stopwatch::start();
         while watch.is_intact(&self.target, self.connection).await? {
             let Ok(message) = tokio::time::timeout(CHECK_INTERVAL, messages.recv()).await else {
                 continue;
             };
             let Some(message) = message else { return Ok(()) };
-            let SubscriptionMessage::Changes { batch, frontier, .. } = message? else { continue };
+            let SubscriptionMessage::Changes { batch, frontier, view } = message? else { continue };
             changes.extend(batch);
-            let Some((_, frontier)) = frontier else { continue };
-            if let Some(first) = changes.first() {
-                watch.add_rows(self.apply(&concat_batches(&first.schema(), &changes)?).await?);
+            let Some((name, frontier)) = frontier else { continue };
+            // A position must not fall out of the history while the rows stay the same.
+            let is_stale = self.bookmark.is_some() && CHECK_INTERVAL <= committed.elapsed();
+            if !changes.is_empty() || is_stale {
+                self.connection.query("BEGIN").await?;
+                if let Some(first) = changes.first() {
+                    watch.add_rows(self.apply(&concat_batches(&first.schema(), &changes)?).await?);
+                }
+                self.commit(&watch, Begin::text_of(&name, &frontier, view)).await?;
+                committed = Stopwatch::start();
                 changes.clear();
             }
             task.reached(frontier_text(&frontier), None);
@@ -98,7 +138,7 @@ impl<'a> Mirror<'a> {
     ) -> Result<Option<TargetWatch>> {
         self.target.begin_replacement(self.connection).await?;
         while let Some(message) = messages.recv().await {
-            let SubscriptionMessage::Changes { batch, frontier, .. } = message? else { continue };
+            let SubscriptionMessage::Changes { batch, frontier, view } = message? else { continue };
             if let Some(changes) = batch {
                 let upserts = (0..changes.num_rows()).filter(|at| is_upsert(&changes, *at));
                 let rows = rows_of(&changes, upserts)?;
@@ -109,19 +149,28 @@ impl<'a> Mirror<'a> {
                 }
                 self.target.stage(self.connection, &rows).await?;
             }
-            let Some((_, frontier)) = frontier else { continue };
+            let Some((name, frontier)) = frontier else { continue };
             self.target.replace(self.connection).await?;
             let watch = TargetWatch::start(&self.target, self.connection).await?;
-            self.connection.query("COMMIT").await?;
+            self.commit(&watch, Begin::text_of(&name, &frontier, view)).await?;
             task.reached(frontier_text(&frontier), None);
             return Ok(Some(watch));
         }
         Ok(None)
     }
 
+    async fn commit(&self, watch: &TargetWatch, frontier: String) -> Result<()> {
+        if let Some(bookmark) = &self.bookmark {
+            let committed = Committed { frontier, target: watch.description() };
+            bookmark.store(self.connection, &committed).await?;
+        }
+        self.connection.query("COMMIT").await?;
+        Ok(())
+    }
+
     /// Applies the last change to each key, and returns the number of rows that the table gains.
     async fn apply(&mut self, changes: &RecordBatch) -> Result<i64> {
-        let Mirror { connection, target, groups } = self;
+        let Mirror { connection, target, groups, .. } = self;
         let keys = keys_of(target, &without_kind(changes)?)?;
         // By key, the last change and the number of rows gained.
         let mut last: HashMap<&[u8], (usize, i64)> = HashMap::new();
@@ -149,11 +198,9 @@ impl<'a> Mirror<'a> {
             }
         }
         let gained = inserted.len() as i64 - deleted.len() as i64;
-        connection.query("BEGIN").await?;
         target.delete(connection, &rows_of(changes, deleted)?).await?;
         target.upsert(connection, &rows_of(changes, upserted)?).await?;
         target.insert(connection, &rows_of(changes, inserted)?).await?;
-        connection.query("COMMIT").await?;
         Ok(gained)
     }
 }

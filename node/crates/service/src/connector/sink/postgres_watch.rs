@@ -44,6 +44,11 @@ impl TargetWatch {
         self.row_count += count;
     }
 
+    /// Returns a text that differs if the table has been replaced, or has lost or gained rows.
+    pub(super) fn description(&self) -> String {
+        format!("{} {}", self.identity, self.row_count)
+    }
+
     /// Runs the checks that are due. Returns false if the table has to be compared again.
     pub(super) async fn is_intact(
         &mut self,

@@ -7,16 +7,16 @@ use std::collections::HashMap;
 
 use alluvium_base::clock;
 use arrow::array::RecordBatch;
-use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::ledger::{Entries, Entry, Row};
 use super::outbox::{Item, Outbox};
 use crate::connector::sink::files::frontier_text;
 use crate::connector::sink::kafka::{key_columns, objects};
-use crate::connector::sink::postgres::{Messages, is_upsert};
+use crate::connector::sink::postgres::is_upsert;
+use crate::connector::sink::subscription::{Messages, with_changes};
 use crate::connector::task::{Result, Task, TaskError};
-use crate::view::{Begin, Subscribe, SubscriptionMessage, subscribe};
+use crate::view::{Begin, SubscriptionMessage};
 
 /// The rows of a view, by the name of their key's entry in the ledger.
 struct Comparison {
@@ -49,19 +49,7 @@ pub(super) async fn run(
     let changed = told.keys().map(|name| (name.clone(), Vec::new())).collect();
     let comparison = Comparison { key, counts_rows, has_copies, told, changed };
     task.copying();
-
-    let view = task.link.local.clone();
-    let request = Subscribe { view, condition: String::new(), from: Begin::Snapshot };
-    let (sender, messages) = mpsc::channel(4);
-    let subscription = async {
-        subscribe(task.node.view_reader.as_ref(), &request, sender).await;
-        // Its last message says why it has ended.
-        std::future::pending().await
-    };
-    tokio::select! {
-        ended = subscription => ended,
-        ended = Box::pin(follow(task, outbox, comparison, messages)) => ended,
-    }
+    with_changes(task, Begin::Snapshot, |messages| follow(task, outbox, comparison, messages)).await
 }
 
 async fn follow(

@@ -1,0 +1,102 @@
+//! The [change logs](alluvium_core::change_log) of the views that have the option `history`.
+//!
+//! Every node steps its copy of a view to frontiers of its own, so no node knows what another has
+//! sent. The log gives the changes one order and one set of offsets, and Raft keeps it.
+//!
+//! | module | subject |
+//! |---|---|
+//! | [`upkeep`] | creates and drops the streams, and runs the tasks of those that this node owns |
+//! | `writer`, `appender` | appends the changes of this node's copy, and snapshots |
+//! | `trimming` | deletes the records that the history no longer needs |
+//! | `tail`, `subscriber` | follows a log for a subscriber or a sink |
+//! | [`topic`] | presents a log to Kafka's consumers |
+
+mod appender;
+mod subscriber;
+mod tail;
+pub mod topic;
+mod trimming;
+pub mod upkeep;
+mod writer;
+
+use std::sync::Arc;
+
+use alluvium_core::change_log::{Deletions, Mark};
+use alluvium_core::ids::PartitionNumber;
+use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::view::{ChangeLog, View};
+use alluvium_query::change_records::RowCodec;
+use alluvium_query::{Engine, SqlError, StoredRows};
+
+use crate::node::Node;
+
+pub use self::subscriber::subscribe_to_view;
+
+/// The only partition of a log.
+const PARTITION: PartitionNumber = PartitionNumber(0);
+
+/// A view with a change log, as this node's catalog has it.
+struct LoggedView {
+    name: String,
+    log: ChangeLog,
+    rows: StoredRows,
+    codec: Arc<RowCodec>,
+    deletions: Deletions,
+}
+
+/// Returns the change log of the view with this name, if it has one.
+#[must_use]
+pub fn log_of(node: &Node, view: &str) -> Option<ChangeLog> {
+    node.views.catalog().get(view)?.current.definition.options.change_log
+}
+
+/// Returns the view whose change log is the stream with this name.
+#[must_use]
+pub fn view_of(node: &Node, stream: &str) -> Option<Arc<View>> {
+    let id = ChangeLog::id_of(stream)?;
+    let views = node.views.catalog();
+    let mut current = views.values().map(|entry| &entry.current);
+    current.find(|view| view.definition.options.change_log.is_some_and(|log| log.id == id)).cloned()
+}
+
+fn engine(node: &Node) -> Engine {
+    node.statements.engine(&Caller::Unrestricted)
+}
+
+fn gone() -> SqlError {
+    SqlError::not_found("the view was dropped, or has no history any more")
+}
+
+impl LoggedView {
+    /// Looks up the view of a log's stream.
+    fn of_stream(node: &Node, stream: &str) -> Result<LoggedView, SqlError> {
+        let view = view_of(node, stream).ok_or_else(gone)?;
+        LoggedView::named(node, view.definition.name.clone(), stream)
+    }
+
+    /// Looks the view up again. Only one that was renamed takes a search of the catalog.
+    fn present(&self, node: &Node) -> Result<LoggedView, SqlError> {
+        let stream = self.log.stream_name();
+        let same = LoggedView::named(node, self.name.clone(), &stream);
+        same.or_else(|_| LoggedView::of_stream(node, &stream))
+    }
+
+    fn named(node: &Node, name: String, stream: &str) -> Result<LoggedView, SqlError> {
+        let engine = engine(node);
+        let rows = engine.stored(&name)?.ok_or_else(gone)?;
+        Ok(LoggedView {
+            name,
+            log: rows.change_log().filter(|log| log.stream_name() == stream).ok_or_else(gone)?,
+            codec: Arc::new(RowCodec::new(&rows.schema)?),
+            deletions: engine.deletions_below(&rows),
+            rows,
+        })
+    }
+
+    /// Returns true if a step with this mark and layout is of the view as it is here.
+    fn matches(&self, mark: &Mark, layout: i64) -> bool {
+        mark.generation == Some(self.rows.id())
+            && mark.deletions == self.deletions
+            && layout == self.codec.layout()
+    }
+}

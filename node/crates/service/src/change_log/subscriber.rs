@@ -1,0 +1,295 @@
+//! Streams the changes of a view from its log.
+//!
+//! A subscription's only state is the [`Position`] of a mark, which means the same on every node.
+//! A subscriber whose condition has a key gets live changes from a shared feed, and reads the log
+//! itself whenever that does not cover its position.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_base::clock::Stopwatch;
+use alluvium_core::ids::ViewId;
+use alluvium_core::stream::Frontier;
+use alluvium_dataflow::maintainer::ends;
+use alluvium_dataflow::request::includes;
+use alluvium_dataflow::routing::Key;
+use alluvium_formats::rows::own_bytes;
+use alluvium_query::change_records::{EncodedRows, Step};
+use alluvium_query::host::Freshness;
+use alluvium_query::{ErrorKind, Literal, PinnedLog, RowFilter, SqlError};
+use alluvium_runtime::ingest::streams::ServedStream;
+use futures::future::ready;
+use futures::{FutureExt, StreamExt, TryStreamExt};
+
+use super::tail::{Item, Position, Tail};
+use super::{LoggedView, PARTITION, engine, log_of};
+use crate::node::Node;
+use crate::view::replays::Turn;
+use crate::view::row_sender::{End, RowSender, until_end};
+use crate::view::shared_feeds::{Next, Publisher, Source};
+use crate::view::{
+    Begin, Parts, Subscribe, ViewAccessError, optional_condition, subscribe_filtered,
+    under_policies,
+};
+
+/// The longest wait of a new subscriber for the log to have all acknowledged events, and the
+/// bounds of the pause between two looks.
+const CATCH_UP_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MIN: Duration = Duration::from_millis(2);
+const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// The time for which a subscription outlasts a log or a cluster without a leader.
+const OUTAGE_MAX: Duration = Duration::from_secs(15);
+
+/// The size of the largest step that the shared feed passes on.
+const SHARED_STEP_BYTES_MAX: usize = 4 << 20;
+
+struct Subscription<'a> {
+    node: &'a Arc<Node>,
+    view: &'a LoggedView,
+    sender: RowSender<'a>,
+    key: Option<Key>,
+}
+
+/// The step after which a subscription begins.
+struct Start {
+    log: Arc<ServedStream>,
+    records: PinnedLog,
+    step: Step,
+}
+
+/// Streams the changes of a view or table, from its change log if it has one. See
+/// [`subscribe_filtered`] for the parameters.
+pub async fn subscribe_to_view(
+    node: &Arc<Node>,
+    request: &Subscribe,
+    parameters: &[Literal],
+    filter: Option<Arc<RowFilter>>,
+    parts: Parts,
+) {
+    let reader = node.view_reader.as_ref();
+    let Some(log) = log_of(node, &request.view) else {
+        return Box::pin(subscribe_filtered(reader, request, parameters, filter, parts)).await;
+    };
+    let parts = &parts;
+    let follow = |filter| async move {
+        let view = &LoggedView::of_stream(node, &log.stream_name())?;
+        let condition =
+            optional_condition(reader, &view.rows.schema, &request.condition, parameters)?;
+        let sender = RowSender::new(&view.name, &view.rows, filter, condition, parts);
+        let subscription = Subscription { node, view, key: sender.key(), sender };
+        until_end(parts, subscription.run(&request.from).boxed()).await
+    };
+    Box::pin(under_policies(request, filter, parts, follow)).await;
+}
+
+impl Subscription<'_> {
+    async fn run(mut self, from: &Begin) -> Result<Infallible, End> {
+        let Start { log, records, step } = match from {
+            Begin::Now | Begin::Snapshot => self.find_present().await?,
+            Begin::Frontier { frontier, view, .. } => self.find_earlier(frontier, *view).await?,
+        };
+        let start = Position::of(&step);
+        self.sender.set_generation(start.epoch);
+        self.sender.send_schema().await?;
+        if *from == Begin::Snapshot {
+            self.add_snapshot(records, step).await?;
+            self.finish(start).await?;
+        } else {
+            drop(records);
+        }
+
+        // The position is `None` inside a step.
+        let mut position = Some(start);
+        let mut tail = Tail::new(self.node, &log, &self.view.codec, start.offset);
+        let mut available = Stopwatch::start();
+        loop {
+            let problem = match tail.read().await {
+                Ok(Some(items)) => {
+                    self.send(items, &mut position).await?;
+                    available = Stopwatch::start();
+                    tokio::task::yield_now().await;
+                    continue;
+                }
+                // A node that is cut off from its cluster would otherwise seem to have no changes.
+                Ok(None) => self.node.availability().err().map(SqlError::unavailable),
+                Err(error) if error.kind() == ErrorKind::Unavailable => Some(error),
+                Err(error) => return Err(error.into()),
+            };
+            match problem {
+                Some(error) if OUTAGE_MAX < available.elapsed() => return Err(error.into()),
+                Some(_) => {}
+                None => {
+                    if let Some(position) = &mut position {
+                        self.follow_feed(&log, position).await?;
+                        tail.next = tail.next.max(position.offset);
+                    }
+                    available = Stopwatch::start();
+                }
+            }
+            tail.wait().await;
+        }
+    }
+
+    /// Waits for a step that includes all acknowledged events.
+    async fn find_present(&self) -> Result<Start, End> {
+        let engine = engine(self.node);
+        let stream = self.view.log.stream_name();
+        let mut floor = None;
+        let waited = Stopwatch::start();
+        while waited.elapsed() < CATCH_UP_MAX {
+            // The view may get another generation meanwhile, which can read other streams.
+            let view = self.view.present(self.node)?;
+            if view.codec.layout() != self.view.codec.layout() {
+                return Err(self.sender.ended());
+            }
+            if floor.as_ref().is_none_or(|(generation, _)| *generation != view.rows.id()) {
+                let inputs = view.rows.streams();
+                let pins = engine.host().pin_together(inputs, &Freshness::Linearizable).await;
+                let each = inputs.iter().zip(pins.map_err(SqlError::from)?);
+                floor =
+                    Some((view.rows.id(), each.map(|(it, pins)| (it.id, ends(&pins))).collect()));
+            }
+
+            if let Some(log) = self.node.streams.get(&stream) {
+                let records = engine.pin_log(&log.stream, None).await?;
+                if let Some(step) = records.last_step().await?
+                    && view.matches(&step.mark, step.layout)
+                    && floor.as_ref().is_some_and(|(_, floor)| includes(&step.mark.inputs, floor))
+                {
+                    return Ok(Start { log, records, step });
+                }
+            }
+            tokio::time::sleep(waited.elapsed().clamp(PAUSE_MIN, PAUSE_MAX)).await;
+        }
+        let reason = format!(
+            "the change log of view \"{}\" has not caught up; see system.views and `alluvium \
+             status`, and try again",
+            self.view.name
+        );
+        Err(SqlError::unavailable(reason).into())
+    }
+
+    /// Finds the step whose frontier the subscriber has.
+    async fn find_earlier(&self, frontier: &Frontier, epoch: Option<ViewId>) -> Result<Start, End> {
+        let Some(epoch) = epoch else {
+            let reason = "the frontier lacks the number after its @; pass it as it was sent".into();
+            return Err(End::Failed(ViewAccessError::Invalid { reason }));
+        };
+        let offset = *frontier.0.get(&PARTITION).ok_or_else(|| self.sender.forgotten())?;
+        let log = self.node.appends.stream(&self.view.log.stream_name()).await;
+        let log = log.map_err(SqlError::unavailable)?;
+        let records = engine(self.node).pin_log(&log.stream, None).await?.before(offset);
+        let step = records.last_step().await?;
+        let step = step.filter(|step| Position::of(step) == Position { offset, epoch });
+        let step = step.ok_or_else(|| self.sender.forgotten())?;
+        if step.layout != self.view.codec.layout() {
+            return Err(End::Failed(ViewAccessError::Replaced { view: self.view.name.clone() }));
+        }
+        Ok(Start { log, records, step })
+    }
+
+    /// Adds the rows at a step. Those of other keys are left out before the log is added up.
+    async fn add_snapshot(&mut self, records: PinnedLog, step: Step) -> Result<(), End> {
+        let turn = Turn::take().await;
+        let records = records.before(step.end);
+        let mut terms = records.terms(step).await?;
+        if let Some(key) = self.key.clone() {
+            let codec = Arc::clone(&self.view.codec);
+            let restrict =
+                move |rows: EncodedRows| rows.filter(&key.matches(&codec.decode(&rows)?.rows)?);
+            terms = terms.map(move |rows| restrict(rows?)).boxed();
+        }
+        let mut sums = turn.run(records.sum(terms).await?).await?;
+        while let Some(rows) = sums.try_next().await? {
+            self.sender.add_changes(&self.view.codec.decode(&rows)?).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends the items of one read. Its steps share a frontier, so that a sink which is behind
+    /// needs few transactions.
+    async fn send(&mut self, items: Vec<Item>, position: &mut Option<Position>) -> Result<(), End> {
+        let last = items.iter().rposition(|item| matches!(item, Item::StepEnd(_)));
+        for (index, item) in items.into_iter().enumerate() {
+            match item {
+                Item::Changes(changes) => {
+                    *position = None;
+                    self.sender.add_changes(&changes).await?;
+                }
+                Item::StepEnd(end) if Some(index) == last => {
+                    *position = Some(end);
+                    self.finish(end).await?;
+                }
+                Item::StepEnd(_) => {}
+                Item::Trimmed => return Err(self.sender.forgotten()),
+                Item::Ended => return Err(self.sender.ended()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends changes from the shared feed and advances `position`, for as long as that covers it.
+    async fn follow_feed(
+        &mut self,
+        log: &Arc<ServedStream>,
+        position: &mut Position,
+    ) -> Result<(), End> {
+        let Some(key) = &self.key else { return Ok(()) };
+        let schema = Arc::clone(&self.view.rows.schema);
+        let source = Source { stream: log.stream.id, view: Some(position.epoch), schema };
+        let start = |publisher, _| {
+            let tail = Tail::new(self.node, log, &self.view.codec, position.offset);
+            publish(Arc::clone(self.node), tail, position.epoch, publisher).boxed()
+        };
+        let present = ready(Some(position.frontier())).boxed();
+        let feed = self.node.view_reader.shared_feeds.join(source, key, present, start).await;
+        let Some(mut feed) = feed else { return Ok(()) };
+        while let Next::Changes(parts, frontier) = feed.next(&position.frontier()).await {
+            for changes in &parts {
+                self.sender.add_changes(changes).await?;
+            }
+            position.offset = frontier.0[&PARTITION];
+            // A frontier without rows would reveal that a hidden row has the key.
+            if parts.is_empty() || self.sender.has_rows() {
+                self.finish(*position).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn finish(&mut self, position: Position) -> Result<(), End> {
+        self.sender.set_generation(position.epoch);
+        self.sender.finish(&self.view.name, position.frontier()).await
+    }
+}
+
+/// Publishes the steps of one epoch, one by one. It ends at anything else, which each subscriber
+/// then meets in its own reads.
+async fn publish(node: Arc<Node>, mut tail: Tail, epoch: ViewId, publisher: Publisher) {
+    let mut step = Vec::new();
+    let mut bytes = 0;
+    while node.availability().is_ok()
+        && let Ok(items) = tail.read().await
+    {
+        let Some(items) = items else {
+            tail.wait().await;
+            continue;
+        };
+        for item in items {
+            match item {
+                Item::Changes(changes) if bytes <= SHARED_STEP_BYTES_MAX => {
+                    bytes += own_bytes(&changes.rows);
+                    step.push(changes);
+                }
+                Item::StepEnd(end) if end.epoch == epoch => {
+                    bytes = 0;
+                    publisher.publish(std::mem::take(&mut step), &end.frontier());
+                }
+                Item::Changes(_) | Item::StepEnd(_) | Item::Trimmed | Item::Ended => return,
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+}

@@ -1,0 +1,113 @@
+//! Reads the changes and marks of a log in order.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_core::ids::{Offset, ViewId};
+use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::stream::Frontier;
+use alluvium_query::change_records::{Records, RowCodec, Step};
+use alluvium_query::{ErrorKind, SqlError};
+use alluvium_runtime::ingest::streams::ServedStream;
+use alluvium_views::dataflow::Changes;
+
+use super::PARTITION;
+use crate::client::ClientContext;
+use crate::node::Node;
+use crate::subscription::reader::{PartitionReader, Read};
+
+/// The longest wait for records. A partition that moves wakes nobody.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+pub(super) struct Tail {
+    reader: PartitionReader,
+    codec: Arc<RowCodec>,
+    /// The offset of the next record.
+    pub next: Offset,
+}
+
+/// The end of a step, as a subscriber knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Position {
+    pub offset: Offset,
+    /// Takes the place that a generation has in other frontiers.
+    pub epoch: ViewId,
+}
+
+pub(super) enum Item {
+    /// Changes in which no removal follows an insertion.
+    Changes(Changes),
+    StepEnd(Position),
+    /// The log has lost the next record.
+    Trimmed,
+    /// The log is gone, or has begun again.
+    Ended,
+}
+
+impl Position {
+    pub fn of(step: &Step) -> Position {
+        Position { offset: step.end, epoch: ViewId(step.mark.epoch) }
+    }
+
+    pub fn frontier(self) -> Frontier {
+        Frontier([(PARTITION, self.offset)].into())
+    }
+}
+
+impl Tail {
+    pub fn new(
+        node: &Arc<Node>,
+        log: &Arc<ServedStream>,
+        codec: &Arc<RowCodec>,
+        next: Offset,
+    ) -> Tail {
+        let by = ClientContext::new(Caller::Unrestricted, None);
+        let reader = PartitionReader::new(node, &by, log, PARTITION);
+        Tail { reader, codec: Arc::clone(codec), next }
+    }
+
+    /// Returns the items of the next records, or `None` at the end of the log.
+    pub async fn read(&mut self) -> Result<Option<Vec<Item>>, SqlError> {
+        match self.reader.read(self.next).await {
+            Ok(Read::Events { rows, next }) => {
+                self.next = next;
+                self.items(&Records::new(&rows)?).map(Some)
+            }
+            Ok(Read::Deleted { .. }) => Ok(Some(vec![Item::Trimmed])),
+            Ok(Read::Pending) => Ok(None),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Some(vec![Item::Ended])),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until there may be further records.
+    pub async fn wait(&mut self) {
+        drop(tokio::time::timeout(WAIT_MAX, self.reader.changed()).await);
+    }
+
+    fn items(&self, records: &Records) -> Result<Vec<Item>, SqlError> {
+        let mut items = Vec::new();
+        let live = records.indexes().filter(|&it| records.is_mark(it) || records.is_change(it));
+        let live = Vec::from_iter(live);
+
+        // A removal after an insertion may be of that very row, and so begins another item.
+        let continues = |&previous: &usize, &next: &usize| {
+            let signs = [previous, next].map(|index| records.weight(index).signum());
+            matches!(signs, [-1, -1 | 1] | [1, 1])
+        };
+        for run in live.chunk_by(continues) {
+            let step = records.is_mark(run[0]).then(|| records.step(run[0])).transpose()?;
+            if run.iter().any(|&index| records.layouts.value(index) != self.codec.layout())
+                || step.as_ref().is_some_and(|step| step.mark.generation.is_none())
+            {
+                items.push(Item::Ended);
+                break;
+            }
+            items.push(match step {
+                Some(step) => Item::StepEnd(Position::of(&step)),
+                None => Item::Changes(self.codec.decode(&records.rows(run))?),
+            });
+        }
+        Ok(items)
+    }
+}

@@ -1,0 +1,29 @@
+//! The subscription through which a sink gets the changes of its view or table.
+
+use tokio::sync::mpsc;
+
+use crate::change_log::subscribe_to_view;
+use crate::connector::task::{Result, Task};
+use crate::view::{Begin, Subscribe, SubscriptionMessage, ViewAccessError};
+
+pub(super) type Messages =
+    mpsc::Receiver<std::result::Result<SubscriptionMessage, ViewAccessError>>;
+
+/// Subscribes, and runs `follow` on the messages until it returns.
+pub(super) async fn with_changes<F: Future<Output = Result<()>>>(
+    task: &Task,
+    from: Begin,
+    follow: impl FnOnce(Messages) -> F,
+) -> Result<()> {
+    let request = Subscribe { view: task.link.local.clone(), condition: String::new(), from };
+    let (sender, messages) = mpsc::channel(4);
+    let subscription = async {
+        subscribe_to_view(&task.node, &request, &[], None, sender).await;
+        // Its last message says why it has ended.
+        std::future::pending().await
+    };
+    tokio::select! {
+        ended = subscription => ended,
+        ended = Box::pin(follow(messages)) => ended,
+    }
+}
