@@ -207,7 +207,9 @@ def create_view_of_views(context: Context) -> Iterator[Step]:
     )
     view = View(context.new_name("v"), False, inputs, [])
     view.is_materialized = not view.has_history and context.random.random() < 0.7
-    yield from create_view(context, view, query, "dataflow = true" if view.is_materialized else "")
+    # The option makes it a dataflow, whose subscribers read a change log.
+    options = "history = '10 seconds'" if view.is_materialized else ""
+    yield from create_view(context, view, query, options)
 
 
 def rebuild_view(context: Context) -> Iterator[Step]:

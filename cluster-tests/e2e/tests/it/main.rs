@@ -15,6 +15,7 @@ mod backup_cloud;
 mod bad_input;
 mod bootstrap;
 mod certificates;
+mod changes;
 mod chaos;
 mod client_crate;
 mod clients;

@@ -31,7 +31,7 @@ pub async fn run(arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-async fn run_with_postgres(module: &str) -> Result<()> {
+pub async fn run_with_postgres(module: &str) -> Result<()> {
     if !has_postgres_server() {
         skip("PostgreSQL is missing; `cargo xtask test` installs it");
         return Ok(());

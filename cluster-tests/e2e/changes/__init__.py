@@ -1,0 +1,1 @@
+"""Change logs, subscriptions that resume, and queries at an earlier time."""

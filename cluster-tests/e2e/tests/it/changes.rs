@@ -1,0 +1,27 @@
+//! Change logs, subscriptions that resume, and queries at an earlier time.
+//!
+//! The tests are in the Python package `changes/`, which starts the servers.
+
+use anyhow::Result;
+
+use crate::transactions::{run, run_with_postgres};
+
+#[tokio::test]
+async fn a_change_log_adds_up_to_its_view() -> Result<()> {
+    run(&["unittest", "changes.test_logs"]).await
+}
+
+#[tokio::test]
+async fn subscribers_and_sinks_resume_through_kills() -> Result<()> {
+    run_with_postgres("changes.test_kills").await
+}
+
+#[tokio::test]
+async fn earlier_reads_are_repeated() -> Result<()> {
+    run(&["unittest", "changes.test_as_of"]).await
+}
+
+#[tokio::test]
+async fn the_past_obeys_the_present_policies() -> Result<()> {
+    run(&["unittest", "changes.test_access"]).await
+}
