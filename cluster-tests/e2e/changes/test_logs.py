@@ -1,17 +1,20 @@
 """A change log on one node, crossed with what else happens to its view."""
 
 import itertools
+import re
 import tempfile
 import unittest
 import urllib.request
+from pathlib import Path
 
+import alluvium_client
 from federation.servers import Node, until
 from row_security.case import OPENER
 from transactions.cluster import killed
 
 from .follower import Follower, files_with
 
-FLAGS = ("--segment-age=200ms",)
+FLAGS = ("--segment-age=200ms", "--connection-calls=1000")
 QUERY = "SELECT id, customer, shelf FROM orders JOIN items USING (item)"
 # An encoded row has texts in blocks of eight bytes.
 ANN = "aQ7zX9kW"
@@ -126,6 +129,22 @@ class Logs(unittest.TestCase):
             follower.reach()
         until(lambda: self.sql(f"SELECT count(snapshot) FROM {self.logs()[0]}")[0][0] > 60000)
         Follower([self.node], "v").catch_up()
+
+    def test_subscribers_with_keys_share_one_read_of_a_large_step(self):
+        self.start()
+        self.sql("DELETE FROM items WHERE item = 1")
+        self.sql("""INSERT INTO orders SELECT n, repeat(md5(n::text), 8), 1
+            FROM generate_series(10, 40000) g (n)""")
+        client = self.enterContext(alluvium_client.Client(self.node.client))
+        ids = range(10, 40_000, 100)
+        subscriptions = [self.enterContext(client.subscribe("v", f"id = {it}")) for it in ids]
+        self.assertEqual([next(it).rows() for it in subscriptions], [[]] * len(ids))
+        self.sql("INSERT INTO items VALUES (1, 'a')")
+        self.assertEqual([row["id"] for it in subscriptions for row in next(it).rows()], list(ids))
+
+        status = Path(f"/proc/{self.node.process.pid}/status").read_text()
+        [peak_kb] = re.findall(r"VmHWM:\s+(\d+)", status)
+        self.assertLess(int(peak_kb), 800_000)
 
     def erase(self, follower):
         self.assertTrue(until(lambda: files_with(self.node, ANN)))

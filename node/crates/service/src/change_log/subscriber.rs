@@ -14,7 +14,6 @@ use alluvium_core::stream::Frontier;
 use alluvium_dataflow::maintainer::ends;
 use alluvium_dataflow::request::includes;
 use alluvium_dataflow::routing::Key;
-use alluvium_formats::rows::own_bytes;
 use alluvium_query::change_records::{EncodedRows, Step};
 use alluvium_query::host::Freshness;
 use alluvium_query::{ErrorKind, Literal, PinnedLog, RowFilter, SqlError};
@@ -27,7 +26,7 @@ use super::{LoggedView, PARTITION, engine, log_of};
 use crate::node::Node;
 use crate::view::replays::Turn;
 use crate::view::row_sender::{End, RowSender, until_end};
-use crate::view::shared_feeds::{Next, Publisher, Source};
+use crate::view::shared_feeds::{KeyedReader, Next, Publisher, Source};
 use crate::view::{
     Begin, Parts, Subscribe, ViewAccessError, optional_condition, subscribe_filtered,
     under_policies,
@@ -41,9 +40,6 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// The time for which a subscription outlasts a log or a cluster without a leader.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
-
-/// The size of the largest step that the shared feed passes on.
-const SHARED_STEP_BYTES_MAX: usize = 4 << 20;
 
 struct Subscription<'a> {
     node: &'a Arc<Node>,
@@ -104,8 +100,18 @@ impl Subscription<'_> {
         let mut position = Some(start);
         let mut tail = Tail::new(self.node, &log, &self.view.codec, start.offset);
         let mut available = Stopwatch::start();
+        let mut feed = None;
         loop {
-            let problem = match tail.read().await {
+            if let Some(position) = position.as_mut().filter(|_| feed.is_some()) {
+                self.follow_feed(&mut feed, position).await?;
+                tail.next = tail.next.max(position.offset);
+                available = Stopwatch::start();
+            }
+            let read = match &self.key {
+                Some(key) => tail.read_key(key).await,
+                None => tail.read().await,
+            };
+            let problem = match read {
                 Ok(Some(items)) => {
                     self.send(items, &mut position).await?;
                     available = Stopwatch::start();
@@ -121,11 +127,10 @@ impl Subscription<'_> {
                 Some(error) if OUTAGE_MAX < available.elapsed() => return Err(error.into()),
                 Some(_) => {}
                 None => {
-                    if let Some(position) = &mut position {
-                        self.follow_feed(&log, position).await?;
-                        tail.next = tail.next.max(position.offset);
-                    }
                     available = Stopwatch::start();
+                    if let Some(position) = position.filter(|_| feed.is_none()) {
+                        feed = self.join_feed(&log, position).await;
+                    }
                 }
             }
             tail.wait().await;
@@ -230,30 +235,39 @@ impl Subscription<'_> {
         Ok(())
     }
 
+    /// Joins the shared feed, if the subscriber has a key. A new feed begins at `position`.
+    async fn join_feed(&self, log: &Arc<ServedStream>, position: Position) -> Option<KeyedReader> {
+        let schema = Arc::clone(&self.view.rows.schema);
+        let source = Source { stream: log.stream.id, view: None, schema };
+        let start = |publisher, _| {
+            let tail = Tail::new(self.node, log, &self.view.codec, position.offset);
+            publish(Arc::clone(self.node), tail, position, publisher).boxed()
+        };
+        let present = ready(Some(position.frontier())).boxed();
+        self.node.view_reader.shared_feeds.join(source, self.key.as_ref()?, present, start).await
+    }
+
     /// Sends changes from the shared feed and advances `position`, for as long as that covers it.
     async fn follow_feed(
         &mut self,
-        log: &Arc<ServedStream>,
+        feed: &mut Option<KeyedReader>,
         position: &mut Position,
     ) -> Result<(), End> {
-        let Some(key) = &self.key else { return Ok(()) };
-        let schema = Arc::clone(&self.view.rows.schema);
-        let source = Source { stream: log.stream.id, view: Some(position.epoch), schema };
-        let start = |publisher, _| {
-            let tail = Tail::new(self.node, log, &self.view.codec, position.offset);
-            publish(Arc::clone(self.node), tail, position.epoch, publisher).boxed()
-        };
-        let present = ready(Some(position.frontier())).boxed();
-        let feed = self.node.view_reader.shared_feeds.join(source, key, present, start).await;
-        let Some(mut feed) = feed else { return Ok(()) };
-        while let Next::Changes(parts, frontier) = feed.next(&position.frontier()).await {
-            for changes in &parts {
-                self.sender.add_changes(changes).await?;
-            }
-            position.offset = frontier.0[&PARTITION];
-            // A frontier without rows would reveal that a hidden row has the key.
-            if parts.is_empty() || self.sender.has_rows() {
-                self.finish(*position).await?;
+        while let Some(reader) = feed.as_mut() {
+            match reader.next(&position.frontier()).await {
+                Next::Changes(parts, frontier) => {
+                    for changes in &parts {
+                        self.sender.add_changes(changes).await?;
+                    }
+                    position.offset = frontier.0[&PARTITION];
+                    position.epoch = reader.epoch_at(position.offset).unwrap_or(position.epoch);
+                    // A frontier without rows would reveal that a hidden row has the key.
+                    if parts.is_empty() || self.sender.has_rows() {
+                        self.finish(*position).await?;
+                    }
+                }
+                Next::Behind => break,
+                Next::Closed => *feed = None,
             }
         }
         Ok(())
@@ -265,11 +279,10 @@ impl Subscription<'_> {
     }
 }
 
-/// Publishes the steps of one epoch, one by one. It ends at anything else, which each subscriber
+/// Publishes the steps after `last`, one by one. It ends at anything else, which each subscriber
 /// then meets in its own reads.
-async fn publish(node: Arc<Node>, mut tail: Tail, epoch: ViewId, publisher: Publisher) {
-    let mut step = Vec::new();
-    let mut bytes = 0;
+async fn publish(node: Arc<Node>, mut tail: Tail, mut last: Position, publisher: Publisher) {
+    publisher.begin_epoch(last.offset, last.epoch);
     while node.availability().is_ok()
         && let Ok(items) = tail.read().await
     {
@@ -279,15 +292,18 @@ async fn publish(node: Arc<Node>, mut tail: Tail, epoch: ViewId, publisher: Publ
         };
         for item in items {
             match item {
-                Item::Changes(changes) if bytes <= SHARED_STEP_BYTES_MAX => {
-                    bytes += own_bytes(&changes.rows);
-                    step.push(changes);
+                Item::Changes(changes) => {
+                    let inside = Position { offset: last.offset.advance(1), ..last };
+                    publisher.publish_part(changes, inside.frontier());
                 }
-                Item::StepEnd(end) if end.epoch == epoch => {
-                    bytes = 0;
-                    publisher.publish(std::mem::take(&mut step), &end.frontier());
+                Item::StepEnd(end) => {
+                    if end.epoch != last.epoch {
+                        publisher.begin_epoch(end.offset, end.epoch);
+                    }
+                    publisher.publish(Vec::new(), &end.frontier());
+                    last = end;
                 }
-                Item::Changes(_) | Item::StepEnd(_) | Item::Trimmed | Item::Ended => return,
+                Item::Trimmed | Item::Ended => return,
             }
         }
         tokio::task::yield_now().await;

@@ -6,15 +6,18 @@ use std::time::Duration;
 use alluvium_core::ids::{Offset, ViewId};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Frontier;
+use alluvium_dataflow::routing::Key;
 use alluvium_query::change_records::{Records, RowCodec, Step};
 use alluvium_query::{ErrorKind, SqlError};
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_views::dataflow::Changes;
+use arrow::compute::filter_record_batch;
 
 use super::PARTITION;
 use crate::client::ClientContext;
 use crate::node::Node;
 use crate::subscription::reader::{PartitionReader, Read};
+use crate::view::replays::Turn;
 
 /// The longest wait for records. A partition that moves wakes nobody.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -78,6 +81,38 @@ impl Tail {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Some(vec![Item::Ended])),
             Err(error) => Err(error),
         }
+    }
+
+    /// Like [`Tail::read`], for the rows with a key, and up to the end of a step if it finds one.
+    ///
+    /// Thousands of subscribers can be behind at once. They take turns, and keep only their rows.
+    pub async fn read_key(&mut self, key: &Key) -> Result<Option<Vec<Item>>, SqlError> {
+        if self.reader.known().is_ok_and(|held| held.end <= self.next) {
+            return Ok(None);
+        }
+        let _turn = Turn::take().await;
+        let items = self.read().await;
+        self.reader.release();
+        let Some(mut items) = items? else { return Ok(None) };
+
+        let mut count = items.len();
+        for (index, item) in items.iter_mut().enumerate() {
+            match item {
+                Item::Changes(changes) => {
+                    let has_key = key.matches(&changes.rows)?;
+                    let weights = has_key.values().set_indices().map(|row| changes.weights[row]);
+                    let rows = filter_record_batch(&changes.rows, &has_key)?;
+                    *changes = Changes { rows, weights: weights.collect() };
+                }
+                Item::StepEnd(end) => {
+                    count = index + 1;
+                    self.next = end.offset;
+                }
+                Item::Trimmed | Item::Ended => {}
+            }
+        }
+        items.truncate(count);
+        Ok(Some(items))
     }
 
     /// Waits until there may be further records.

@@ -119,6 +119,11 @@ impl PartitionReader {
         self.read_bytes = bytes.min(READ_BYTES);
     }
 
+    /// Frees the decoded part of a segment, which the next read would have gone on with.
+    pub(crate) fn release(&mut self) {
+        *self.local.get_mut() = None;
+    }
+
     /// Returns the present version of the stream, if it still has the reader's columns.
     pub fn present(&self) -> Result<Arc<ServedStream>, SqlError> {
         let (known, name) = (&self.served.stream, &self.served.stream.definition.name);

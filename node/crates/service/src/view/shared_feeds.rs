@@ -14,10 +14,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use alluvium_core::ids::{StreamId, ViewId};
+use alluvium_core::ids::{Offset, StreamId, ViewId};
 use alluvium_core::stream::Frontier;
 use alluvium_dataflow::feed::{Backlog, Feed, Update, Updates};
 use alluvium_dataflow::routing::Key;
+use alluvium_formats::rows::own_bytes;
 use alluvium_views::dataflow::Changes;
 use arrow::datatypes::SchemaRef;
 use futures::future::BoxFuture;
@@ -25,6 +26,12 @@ use parking_lot::Mutex;
 
 /// The interval at which a feed checks that it still has subscribers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most that one subscriber gathers for a frontier. Beyond that it reads the source itself.
+const GATHERED_BYTES_MAX: usize = 16 << 20;
+
+/// The epochs of a change log, each by the end of its first published step.
+type Epochs = Arc<Mutex<BTreeMap<Offset, ViewId>>>;
 
 /// The feeds of a node's folds and streams.
 #[derive(Debug)]
@@ -37,7 +44,7 @@ pub(crate) struct SharedFeeds {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Source {
     pub stream: StreamId,
-    /// The generation of a fold over the stream, the epoch of a change log, or `None` for events.
+    /// The generation of a fold over the stream, or `None` for its events or its logged changes.
     pub view: Option<ViewId>,
     /// The columns, which a stream can change.
     pub schema: SchemaRef,
@@ -57,6 +64,8 @@ pub struct KeyedReader {
     start: Frontier,
     /// The changes whose frontier has not arrived yet.
     gathered: Vec<Arc<Changes>>,
+    gathered_bytes: usize,
+    epochs: Epochs,
 }
 
 /// What a subscriber does next.
@@ -75,6 +84,7 @@ struct SharedFeed {
     feed: Feed,
     /// The frontier up to which changes have been published.
     reached: Frontier,
+    epochs: Epochs,
 }
 
 impl SharedFeeds {
@@ -102,7 +112,11 @@ impl SharedFeeds {
         if let Some(shared) = find(&feeds, &source) {
             return Some(self.subscribe(&shared, key));
         }
-        let shared = SharedFeed { feed: Feed::default(), reached: reached.clone() };
+        let shared = SharedFeed {
+            feed: Feed::default(),
+            reached: reached.clone(),
+            epochs: Epochs::default(),
+        };
         let shared = Arc::new(Mutex::new(shared));
         let reader = self.subscribe(&shared, key);
         let publisher = Publisher { stream: source.stream, shared: Arc::clone(&shared) };
@@ -123,7 +137,13 @@ impl SharedFeeds {
     fn subscribe(&self, shared: &Mutex<SharedFeed>, key: &Key) -> KeyedReader {
         let mut shared = shared.lock();
         let updates = shared.feed.subscribe_to(Some(key), &self.backlog);
-        KeyedReader { updates, start: shared.reached.clone(), gathered: Vec::new() }
+        KeyedReader {
+            updates,
+            start: shared.reached.clone(),
+            gathered: Vec::new(),
+            gathered_bytes: 0,
+            epochs: Arc::clone(&shared.epochs),
+        }
     }
 }
 
@@ -155,6 +175,19 @@ impl Publisher {
         shared.feed.send(|| Update::Reached(Arc::new(frontiers)));
         shared.reached.clone_from(frontier);
     }
+
+    /// Publishes changes whose frontier is yet to come. `inside` must lie between the previous
+    /// frontier and that one, so that a subscriber who joins meanwhile reads them itself.
+    pub fn publish_part(&self, changes: Changes, inside: Frontier) {
+        let mut shared = self.shared.lock();
+        shared.feed.send(|| Update::Rows(Arc::new(changes)));
+        shared.reached = inside;
+    }
+
+    /// Records the epoch of the steps that end at `offset` or later.
+    pub fn begin_epoch(&self, offset: Offset, epoch: ViewId) {
+        self.shared.lock().epochs.lock().insert(offset, epoch);
+    }
 }
 
 impl KeyedReader {
@@ -163,9 +196,16 @@ impl KeyedReader {
     pub(crate) async fn next(&mut self, since: &Frontier) -> Next {
         while includes(since, &self.start) {
             match self.updates.next().await {
-                Some(Update::Rows(changes)) => self.gathered.push(changes),
+                Some(Update::Rows(changes)) => {
+                    self.gathered_bytes += own_bytes(&changes.rows);
+                    if GATHERED_BYTES_MAX < self.gathered_bytes {
+                        return Next::Closed;
+                    }
+                    self.gathered.push(changes);
+                }
                 Some(Update::Reached(frontiers)) => {
                     let changes = std::mem::take(&mut self.gathered);
+                    self.gathered_bytes = 0;
                     self.start = frontiers.values().next().cloned().unwrap_or_default();
 
                     // Skip what the subscriber has read itself. If it is ahead in only some
@@ -179,6 +219,11 @@ impl KeyedReader {
             }
         }
         Next::Behind
+    }
+
+    /// Returns the epoch of the step that ends at `offset`, if the source is a change log.
+    pub(crate) fn epoch_at(&self, offset: Offset) -> Option<ViewId> {
+        self.epochs.lock().range(..=offset).next_back().map(|(_, epoch)| *epoch)
     }
 }
 
