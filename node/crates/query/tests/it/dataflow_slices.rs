@@ -1,6 +1,7 @@
 //! Changes that affect more rows than fit into one step, and rows that are larger than one.
 
-use alluvium_dataflow::feed::Update;
+use alluvium_dataflow::copies::Dataflows;
+use alluvium_dataflow::feed::{BACKLOG_BYTES_MAX, Backlog, Update};
 use arrow::array::AsArray;
 
 use crate::world::World;
@@ -55,6 +56,10 @@ async fn one_update_changes_all_rows_of_any_kind_of_join() {
 #[tokio::test]
 async fn a_subscriber_sees_every_old_row_leave_before_a_new_one_comes() {
     let world = shops(2_000).await;
+    // The read may run all steps before the subscriber is polled, so its queue must hold them.
+    let mut dataflows = Dataflows::new(world.host.stores(), MEMORY).with_step_events(32_768);
+    dataflows.backlog = Backlog::new(BACKLOG_BYTES_MAX);
+    world.host.restart_dataflows_with(|_| dataflows);
     let view = "CREATE MATERIALIZED VIEW v AS
         SELECT o.id, name FROM orders AS o JOIN shops AS s ON s.id = shop";
     world.csv(view).await;
