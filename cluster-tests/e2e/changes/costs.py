@@ -16,7 +16,7 @@ JOIN = "SELECT name, max(score) AS score FROM plays JOIN players USING (player) 
 KINDS = {"without a log": "dataflow = true", "with a log": "history = '1 hour'"}
 IDLE_SECONDS = 5
 EVENTS = 200_000
-CALLS_PER_CONNECTION = 100
+SUBSCRIBERS = 10_000
 
 
 def _start(stack: ExitStack, players: int, *flags: str) -> Node:
@@ -50,10 +50,10 @@ def freshness() -> None:
             row(kind, median(_freshness_ms, node, changes))
 
 
-def _idle_percent(node: Node) -> float:
+def _cpu_percent(node: Node, duration: float) -> float:
     before = node.cpu_seconds()
-    time.sleep(IDLE_SECONDS)
-    return 100 * (node.cpu_seconds() - before) / IDLE_SECONDS
+    time.sleep(duration)
+    return 100 * (node.cpu_seconds() - before) / duration
 
 
 def idle() -> None:
@@ -68,30 +68,37 @@ def idle() -> None:
                 for number in range(1000):
                     with client.subscribe(f"v{number}") as changes:
                         next(changes)
-            row(kind, median(_idle_percent, node), node.peak_mib())
+            row(kind, median(_cpu_percent, node, IDLE_SECONDS), node.peak_mib())
 
 
-def _ingest_seconds(node: Node, players: int) -> float:
+def _ingest_cpu_seconds(node: Node, players: int) -> float:
     columns = f"(1 + hash(n) % {players})::BIGINT AS player, n + {time.time_ns()} AS score"
     plays = duckdb.sql(f"SELECT {columns} FROM range({EVENTS}) t (n)").to_arrow_table()
-    return seconds(node.load, {"plays": plays}) + seconds(node.sql, "TABLE v LIMIT 1")
+    before = node.cpu_seconds()
+    node.load({"plays": plays})
+    node.sql("TABLE v LIMIT 1")
+    # The log and the subscribers get the changes after the view has them.
+    for _ in range(100):
+        if _cpu_percent(node, 0.5) < 20:
+            break
+    return node.cpu_seconds() - before
 
 
 def subscribers() -> None:
     """Ingest through a join of 200,000 players, of whom 10,000 have a subscriber."""
     players = 200_000
-    head("10,000 subscribers with a key", "time of ingest, against that without them")
+    head("10,000 subscribers with a key", "CPU time of ingest, against that without them")
     for kind, options in KINDS.items():
         with ExitStack() as stack:
-            nodes = [_start(stack, players) for _ in range(2)]
+            nodes = [_start(stack, players, f"--connection-calls={SUBSCRIBERS}") for _ in range(2)]
             for node in nodes:
                 node.sql(f"CREATE MATERIALIZED VIEW v WITH ({options}) AS {JOIN}")
                 node.sql("TABLE v")
-            for first in range(1, 10_001, CALLS_PER_CONNECTION):
-                client = stack.enter_context(alluvium_client.Client(nodes[0].server.client))
-                for player in range(first, first + CALLS_PER_CONNECTION):
-                    next(stack.enter_context(client.subscribe("v", f"name = 'p{player}'")))
-            times = [[_ingest_seconds(it, players) for it in nodes] for _ in range(REPETITIONS)]
+            client = stack.enter_context(alluvium_client.Client(nodes[0].server.client))
+            for player in range(1, SUBSCRIBERS + 1):
+                next(stack.enter_context(client.subscribe("v", f"name = 'p{player}'")))
+            rounds = range(REPETITIONS)
+            times = [[_ingest_cpu_seconds(it, players) for it in nodes] for _ in rounds]
             row(kind, statistics.median(followed / alone for followed, alone in times))
 
 
