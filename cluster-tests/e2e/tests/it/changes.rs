@@ -25,3 +25,13 @@ async fn earlier_reads_are_repeated() -> Result<()> {
 async fn the_past_obeys_the_present_policies() -> Result<()> {
     run(&["unittest", "changes.test_access"]).await
 }
+
+#[tokio::test]
+async fn views_build_on_the_state_of_others() -> Result<()> {
+    run(&["unittest", "changes.test_layers"]).await
+}
+
+#[tokio::test]
+async fn layers_outlive_faults_and_an_upgrade() -> Result<()> {
+    run_with_postgres("changes.test_faults").await
+}

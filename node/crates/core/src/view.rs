@@ -47,7 +47,10 @@ pub struct ViewOptions {
     pub on_error: OnError,
     /// True if the whole query is maintained as a dataflow, instead of a fold.
     pub dataflow: bool,
-    /// The indexes of a dataflow.
+    /// True if the dataflow reads the changes of the views below it, as long as they
+    /// [allow that](crate::meta::layers). Otherwise it computes them again.
+    pub layered: bool,
+    /// The indexes of the view's rows.
     pub indexes: Vec<IndexDefinition>,
     /// The division of a dataflow among the nodes. Without it, every node has a whole copy.
     pub sharding: Option<Sharding>,
@@ -56,7 +59,7 @@ pub struct ViewOptions {
     /// The silence after which the watermark of a partition follows the clock. It may be
     /// [`ViewOptions::FOREVER`].
     pub idle_after: Option<Duration>,
-    /// The log of a dataflow's changes, if it has the option `history`.
+    /// The log of the view's changes, if it has the option `history` or has had a subscriber.
     pub change_log: Option<ChangeLog>,
 }
 
@@ -71,6 +74,21 @@ pub struct ChangeLog {
 
 impl ChangeLog {
     const PREFIX: &str = "alluvium_changes_";
+
+    /// The ids below this are those of implicit logs.
+    pub const FIRST_DECLARED_ID: u64 = 1 << 32;
+
+    /// Returns the log that a generation without the option `history` gets for its subscribers.
+    #[must_use]
+    pub fn implicit(generation: ViewId, history: Duration) -> ChangeLog {
+        ChangeLog { id: 1 + generation.0 % (ChangeLog::FIRST_DECLARED_ID - 1), history }
+    }
+
+    /// Returns true for an [implicit](ChangeLog::implicit) log.
+    #[must_use]
+    pub fn is_implicit(self) -> bool {
+        (1..ChangeLog::FIRST_DECLARED_ID).contains(&self.id)
+    }
 
     /// Returns the name of the log's stream, which is also that of its producer.
     #[must_use]
@@ -89,6 +107,18 @@ impl ChangeLog {
 impl ViewOptions {
     /// The value of `idle_after = 'forever'`, with which a view waits for every partition.
     pub const FOREVER: Duration = OPTION_DURATION_MAX;
+
+    /// Returns the change log of a view that has the option `history`.
+    #[must_use]
+    pub fn declared_log(&self) -> Option<ChangeLog> {
+        self.change_log.filter(|log| !log.is_implicit())
+    }
+
+    /// Returns true if the view must store its rows, even if it could compute them from groups.
+    #[must_use]
+    pub fn needs_rows(&self) -> bool {
+        !self.indexes.is_empty() || self.change_log.is_some()
+    }
 
     /// Returns the time by which the horizon trails the watermark, if a dataflow with these options
     /// has one. A row that is sent as final or dropped must not change, so those options imply it.
@@ -214,6 +244,24 @@ impl View {
         self.plan.as_ref().map_or(1, |plan| plan.number.wrapping_add(1))
     }
 
+    /// Returns the dataflow with which a node stores rows of a view that is not a dataflow itself.
+    /// It is not in the catalog.
+    #[must_use]
+    pub fn companion(&self, kind: Companion) -> View {
+        let mut options = ViewOptions { dataflow: true, ..ViewOptions::default() };
+        if kind == Companion::Rows {
+            options.indexes.clone_from(&self.definition.options.indexes);
+            options.change_log = self.definition.options.change_log;
+        }
+        View {
+            id: self.id.with_companion(kind),
+            definition: ViewDefinition { folds: None, options, ..self.definition.clone() },
+            created_at: self.created_at,
+            lineage: None,
+            plan: None,
+        }
+    }
+
     /// Returns the dataflow that holds the current rows of a table. It is not in the catalog.
     #[must_use]
     pub fn of_table(table: &Stream) -> View {
@@ -239,7 +287,38 @@ impl View {
     }
 }
 
+/// What the [companion](View::companion) of a view stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Companion {
+    /// The view's rows.
+    Rows = 1,
+    /// The rows that the view ranks, with an index from which a query gets the ranks.
+    Ranked = 2,
+}
+
 impl ViewId {
+    /// The lower of the two bits that tell a companion from its generation.
+    const COMPANION_SHIFT: u32 = 60;
+
+    /// Returns the id of a companion of this generation.
+    #[must_use]
+    pub fn with_companion(self, kind: Companion) -> ViewId {
+        ViewId(self.0 | (kind as u64) << ViewId::COMPANION_SHIFT)
+    }
+
+    /// Returns the kind of companion that has this id, if one has.
+    #[must_use]
+    pub fn companion(self) -> Option<Companion> {
+        let mut kinds = [Companion::Rows, Companion::Ranked].into_iter();
+        kinds.find(|kind| self.generation().with_companion(*kind) == self)
+    }
+
+    /// Returns the generation of a companion. Any other id stays as it is.
+    #[must_use]
+    pub fn generation(self) -> ViewId {
+        ViewId(self.0 & !(3 << ViewId::COMPANION_SHIFT))
+    }
+
     /// Returns the id under which the rows of a table are stored. No generation has such an id.
     #[must_use]
     pub fn of_table(table: StreamId) -> ViewId {

@@ -11,16 +11,20 @@ use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_formats::rows::{item_count, own_bytes};
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Closed, Limits, Operator, Progress, StepError, conform};
+use alluvium_views::dataflow::{
+    Closed, Limits, Operator, Progress, Seed, StepError, Supplied, conform,
+};
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use futures::TryStreamExt;
 use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::ranges::{Pins, Ranges, is_overtaken};
+use crate::borrowing::{Lender, borrow};
 use crate::copies::{Dataflows, State, blocking};
 use crate::host::DataflowHost;
 use crate::loads::with_commit_times;
+use crate::maintainer::{changed, ends};
 use crate::permits::StepKind;
 use crate::plan::{DataflowPlan, Scan};
 use crate::step_size::StepSize;
@@ -47,6 +51,14 @@ pub(crate) fn is_far_ahead(progress: &Progress, time: Option<Time>) -> bool {
 /// The exclusive lock on the state of a copy.
 pub type WriteGuard = OwnedRwLockWriteGuard<State>;
 
+/// The input of a step. One that does deferred work has no changes.
+pub(crate) enum Work<'a> {
+    /// Events, with the tables that lend the rows which those replace.
+    Events(Ranges, &'a [Lender]),
+    /// The changes of other views.
+    Changes(Supplied),
+}
+
 /// Advances the copies of one plan.
 pub struct Stepper<'a> {
     pub(crate) dataflows: Arc<Dataflows>,
@@ -70,19 +82,21 @@ impl Stepper<'_> {
                 state = blocking(move || state.open(&plan).map(|()| state)).await??;
             }
         }
+        state.plan = Some(Arc::clone(self.plan));
         let progress = state.progress.clone().unwrap_or_default();
         Ok((state, progress))
     }
 
     /// Advances an open state to the ends of `pins`, none of which may lie behind it, and to the
-    /// stepper's time.
+    /// stepper's time. One that reads other views must have its [aims](Stepper::aim).
     pub(crate) async fn advance(
         &self,
         mut state: WriteGuard,
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
         let own = self.plan.streams.iter().map(|stream| (stream.id, pins[&stream.id].clone()));
-        let pins: Pins = own.collect();
+        let (pins, indirect): (Pins, Pins) =
+            own.partition(|(id, _)| self.plan.scans_events_of(*id));
         if !state.is_fork() {
             self.check_columns()?;
         }
@@ -91,11 +105,18 @@ impl Stepper<'_> {
         } else {
             self.discard_if_unusable(state, &pins).await?
         };
-        for (id, (_, pins)) in &pins {
+        for (id, (_, pins)) in pins.iter().chain(&indirect) {
             let offsets = pins.iter().map(|pin| ((*id, pin.partition), pin.start..pin.end));
             state.status().pinned.extend(offsets);
         }
 
+        if self.plan.is_derived() {
+            let backlog = state.progress.as_ref().and_then(|it| self.plan.fold_backlog(it, &pins));
+            backlog.ok_or_else(|| changed(self.view))?;
+            state = Box::pin(self.read_inputs(state)).await?;
+        }
+        let lenders;
+        (state, lenders) = Box::pin(self.lenders(state, &pins)).await?;
         if state.progress.as_ref().is_some_and(|progress| progress.usage.is_empty()) {
             Box::pin(self.check_joined_tables(&pins)).await?;
         }
@@ -107,7 +128,7 @@ impl Stepper<'_> {
 
             // Deferred work comes first. After it, a step takes events and moves to the time.
             let mut progress = state.progress.clone().unwrap_or_default();
-            let mut ranges = None;
+            let mut work = Work::Changes(Supplied::default());
             if progress.deferred.is_empty() {
                 let settled = progress.settled;
                 let next = match &temporal {
@@ -117,29 +138,29 @@ impl Stepper<'_> {
                 let has_closed = self.move_closed_time(&mut progress, next.count);
                 let has_inherited = self.finish_inheriting(&mut progress, next.count)?;
                 let has_moved = has_closed || has_inherited || settled != progress.settled;
-                let is_idle = next.count == 0 && !has_moved;
+                let is_idle = next.count == 0 && !has_moved && progress.links.seed != Seed::Copied;
                 if is_idle && self.time <= progress.time && !progress.usage.is_empty() {
+                    for (id, (_, pins)) in &indirect {
+                        let former = progress.frontiers.insert(*id, ends(pins));
+                        state.is_readable &= former.as_ref() == progress.frontiers.get(id);
+                    }
                     state.status().held_by = self.plan.slowest_partition(&progress);
                     state.reached(progress);
                     return Ok(state);
                 }
                 progress.time = progress.time.max(self.time);
-                ranges = Some(next);
+                work = Work::Events(next, &lenders);
             }
-
-            let count = ranges.as_ref().map_or(0, |ranges| ranges.count);
-            let outcome;
-            (state, outcome) = self.step(state, ranges.as_ref(), progress, size).await?;
-            match outcome {
-                Ok(()) => size.grow(),
-                Err(StepError::TooLarge) if size.shrink(count, !self.plan.is_table) => {}
-                Err(error) => {
-                    let reason = self.reason(&error);
-                    state.status().error = Some(reason.clone());
-                    return Err(SqlError::unavailable(reason));
-                }
-            }
+            state = self.step(state, work, progress, &mut size).await?;
         }
+    }
+
+    /// Runs the first step of an open state, without any input.
+    pub(crate) async fn first_step(&self, state: WriteGuard) -> Result<WriteGuard, SqlError> {
+        let progress = Progress { time: self.time, ..state.progress.clone().unwrap_or_default() };
+        let mut size = StepSize::new(1);
+        size.is_smallest = true;
+        self.step(state, Work::Changes(Supplied::default()), progress, &mut size).await
     }
 
     /// Does one slice of the work on the indexes of an open state, and unlocks it. Returns true if
@@ -203,11 +224,39 @@ impl Stepper<'_> {
         }
     }
 
-    /// Runs one step over the events of `ranges`, or without them over deferred work.
-    async fn step(
+    /// Runs one step, after which the state has `progress`. If it needs too much memory, it has no
+    /// effect, and `size` shrinks.
+    pub(crate) async fn step(
+        &self,
+        state: WriteGuard,
+        work: Work<'_>,
+        progress: Progress,
+        size: &mut StepSize,
+    ) -> Result<WriteGuard, SqlError> {
+        let count = match &work {
+            Work::Events(ranges, _) => ranges.count,
+            Work::Changes(supplied) => {
+                supplied.changes.values().map(|changes| changes.weights.len() as u64).sum()
+            }
+        };
+        let (state, outcome) = self.try_step(state, work, count, progress, *size).await?;
+        match outcome {
+            Ok(()) => size.grow(),
+            Err(StepError::TooLarge) if size.shrink(count, !self.plan.is_table) => {}
+            Err(error) => {
+                let reason = self.reason(&error);
+                state.status().error = Some(reason.clone());
+                return Err(SqlError::unavailable(reason));
+            }
+        }
+        Ok(state)
+    }
+
+    async fn try_step(
         &self,
         mut state: WriteGuard,
-        ranges: Option<&Ranges>,
+        work: Work<'_>,
+        count: u64,
         mut progress: Progress,
         size: StepSize,
     ) -> Result<(WriteGuard, Result<(), StepError>), SqlError> {
@@ -215,24 +264,37 @@ impl Stepper<'_> {
         if self.dataflows.step_bytes_max < state.forks.bytes() {
             state.forks.ended().await;
         }
-        let count = ranges.map_or(0, |ranges| ranges.count);
         let permit = self.dataflows.steps.acquire(self.kind(count, size)).await?;
 
         // Read the events. The one event of the smallest step may have any size.
         let mut events = Vec::new();
         let mut bytes_left = if size.is_smallest { usize::MAX } else { permit.bytes };
-        if let Some(ranges) = ranges {
-            let Some(found) = self.events(ranges, &mut progress, &mut bytes_left).await? else {
-                return Ok((state, Err(StepError::TooLarge)));
-            };
-            events = found;
-        }
+        let mut requests = Vec::new();
+        let mut supplied = match work {
+            Work::Changes(supplied) => supplied,
+            Work::Events(ranges, lenders) => {
+                let Some(found) = self.events(&ranges, &mut progress, &mut bytes_left).await?
+                else {
+                    return Ok((state, Err(StepError::TooLarge)));
+                };
+                events = found;
+                for lender in lenders.iter().filter(|it| events[it.to.scan].num_rows() != 0) {
+                    let unread = self.beyond_inherited(lender.to.scan, &ranges.pins, &progress);
+                    let (_, pins) = &unread.as_ref().unwrap_or(&ranges.pins)[&lender.to.table.id];
+                    requests.push((lender.clone(), pins.clone()));
+                }
+                Supplied::default()
+            }
+        };
 
         let limits = self.limits(&state, size, count, bytes_left.min(permit.bytes));
         let plan = Arc::clone(self.plan);
         let dataflows = Arc::clone(&self.dataflows);
         blocking(move || {
-            let outcome = state.step(&plan, &events, progress, &limits, &dataflows);
+            let outcome = borrow(&plan, &requests, bytes_left).and_then(|replaced| {
+                supplied.replaced = replaced;
+                state.step(&plan, &events, &supplied, progress, &limits, &dataflows)
+            });
             drop(permit);
             (state, outcome)
         })

@@ -14,13 +14,15 @@ use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{self, Mutant, Operator, Progress, StorageError, SweepMutant};
 use arrow::array::{ArrayRef, RecordBatch};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{OwnedRwLockWriteGuard, RwLock, mpsc};
+use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, mpsc};
 
 use super::feed::{Backlog, Feed, Joining};
 use super::fork::{Fork, Forks};
 use super::hot::{Caches, Ticket};
+use super::inputs::Aim;
 use super::permits::{SHARED_PERMITS, StepPermits};
 use super::plan::DataflowPlan;
+use super::ranges::Pins;
 use super::rates::{Rates, Timer};
 pub use super::store::StateStore;
 
@@ -29,6 +31,9 @@ const STEP_BYTES_MAX: usize = 1 << 30;
 
 /// The time for which upkeep may fail before the copy counts as parked. It outlasts a failover.
 const FAILURE_TOLERATED: Duration = Duration::from_secs(4);
+
+/// The most events that a copy may lack and still count as near its streams.
+const NEAR_EVENTS_MAX: u64 = 32_768;
 
 /// The storage of all copies.
 pub trait StateStores: Send + Sync + Debug {
@@ -47,6 +52,8 @@ pub struct Dataflows {
     /// The tasks that merge the changes of shards for subscribers.
     pub(crate) relays: Mutex<BTreeMap<RelayId, mpsc::UnboundedSender<Joining>>>,
     pub(crate) steps: StepPermits,
+    /// Notified when the copy of a companion is created, which the catalog does not announce.
+    pub new_companion: Notify,
     pub(crate) caches: Caches,
     pub(crate) step_bytes_max: usize,
     /// The changes that wait for subscribers.
@@ -77,7 +84,7 @@ pub struct DataflowCopy {
     pub retries: Arc<tokio::sync::Mutex<()>>,
     /// Taken in turn by those who wait for an index, so that a read is not behind all their slices.
     pub(crate) index_turn: tokio::sync::Mutex<()>,
-    status: Arc<Mutex<CopyStatus>>,
+    pub(crate) status: Arc<Mutex<CopyStatus>>,
     /// The start of the first attempt of upkeep since the last one that succeeded.
     behind_since: Mutex<Option<Duration>>,
     /// The time at which a statement last chose it because it is built.
@@ -95,6 +102,12 @@ pub struct State {
     pub store: Arc<dyn StateStore>,
     /// What the store holds, or `None` if that has not been read yet.
     pub progress: Option<Progress>,
+    /// The plan with which it was last opened.
+    pub(crate) plan: Option<Arc<DataflowPlan>>,
+    /// How far each node that reads another view must go in the present advance.
+    pub(crate) aims: BTreeMap<u16, Aim>,
+    /// The node whose entries are being deleted, and the key at which that goes on.
+    pub(crate) deleting: Option<(u16, Vec<u8>)>,
     /// True if the streams were pinned at the frontiers of `progress`.
     pub(crate) is_readable: bool,
     /// The cache that agrees with the store.
@@ -127,6 +140,10 @@ pub struct CopyStatus {
     pub clear_count: u64,
     /// The stream and the partition that held back its watermark when it last caught up.
     pub held_by: Option<(String, PartitionNumber)>,
+    /// For each view that it is about to read, an entry of the journal that must stay.
+    pub awaited: BTreeMap<ViewId, u64>,
+    /// The table of each node that borrows rows, or is about to.
+    pub tables: BTreeMap<u16, StreamId>,
     /// The changes that its operators pass on.
     pub rates: Rates,
     /// The time for which upkeep has been trying to catch up. [`Dataflows::statuses`] sets it.
@@ -141,6 +158,7 @@ impl Dataflows {
         Dataflows {
             stores,
             copies: Mutex::default(),
+            new_companion: Notify::new(),
             steps: StepPermits::new(step_bytes_max),
             caches: Caches::new(0),
             step_bytes_max,
@@ -204,6 +222,9 @@ impl Dataflows {
     /// Returns the copy of a shard, which is created on first use.
     pub fn copy(&self, view: ViewId, shard: u32) -> Arc<DataflowCopy> {
         let create = || {
+            if view.companion().is_some() {
+                self.new_companion.notify_one();
+            }
             let store = self.stores.open(view, shard, false);
             let status = Arc::default();
             let stop = Arc::default();
@@ -226,6 +247,11 @@ impl Dataflows {
         Arc::clone(self.copies.lock().entry((view, shard)).or_insert_with(create))
     }
 
+    /// Has the node maintain a companion, for as long as that is requested or read.
+    pub fn request(&self, companion: ViewId) {
+        *self.copy(companion, 0).read_at.lock() = Some(self.now());
+    }
+
     /// Returns the copy of a table or of a view without shards, if it has been used.
     #[must_use]
     pub fn existing_copy(&self, view: ViewId) -> Option<Arc<DataflowCopy>> {
@@ -241,6 +267,33 @@ impl Dataflows {
         })
     }
 
+    /// Returns something of the status of a copy without shards, if that exists.
+    pub fn inspect<T>(&self, view: ViewId, find: impl FnOnce(&CopyStatus) -> T) -> Option<T> {
+        self.existing_copy(view).map(|copy| find(&copy.status.lock()))
+    }
+
+    /// Returns what `find` returns for the status of each copy.
+    pub fn inspect_all<T>(&self, find: impl Fn(&CopyStatus) -> Option<T>) -> Vec<T> {
+        self.copies.lock().values().filter_map(|copy| find(&copy.status.lock())).collect()
+    }
+
+    /// Returns true if a copy is built, and needs few steps to reach `pins`.
+    #[must_use]
+    pub fn is_near(&self, view: ViewId, plan: &DataflowPlan, pins: &Pins) -> bool {
+        let is_near = |status: &CopyStatus| {
+            let progress = &status.progress;
+            let backlog = plan.streams.iter().flat_map(|stream| {
+                let each = pins[&stream.id].1.iter();
+                each.map(|pin| pin.end.0.saturating_sub(progress.next(stream.id, pin.partition).0))
+            });
+            status.is_built
+                && status.error.is_none()
+                && plan.fold_backlog(progress, pins).is_some()
+                && backlog.sum::<u64>() <= NEAR_EVENTS_MAX
+        };
+        self.inspect(view, is_near) == Some(true)
+    }
+
     /// Returns true if a statement has chosen the copy of a shard within the last `period`.
     #[must_use]
     pub fn was_read_within(&self, view: ViewId, shard: u32, period: Duration) -> bool {
@@ -248,7 +301,8 @@ impl Dataflows {
         read_at.is_some_and(|read_at| self.now() < read_at + period)
     }
 
-    pub(crate) fn record_read(&self, view: ViewId, shard: u32) {
+    /// Records that a statement has chosen the copy of a shard.
+    pub fn record_read(&self, view: ViewId, shard: u32) {
         if let Some(copy) = self.existing_shard(view, shard) {
             *copy.read_at.lock() = Some(self.now());
         }
@@ -412,6 +466,9 @@ impl State {
         Arc::new(RwLock::new(State {
             store,
             progress,
+            plan: None,
+            aims: BTreeMap::new(),
+            deleting: None,
             is_readable: false,
             cache: None,
             feed,
@@ -428,6 +485,8 @@ impl State {
         let state = State::new(fork.store(), Arc::default(), Arc::clone(&self.stop));
         let mut state = state.write_owned().await;
         state.progress.clone_from(&self.progress);
+        // No view borrows from a fork.
+        state.progress.iter_mut().for_each(|progress| progress.links.replaced_from = None);
         state.fork = Some(fork);
         state
     }
@@ -444,6 +503,7 @@ impl State {
     pub fn clear(&mut self) -> Result<(), SqlError> {
         self.close();
         self.feed = Feed::default();
+        self.aims.clear();
         let mut status = self.status();
         *status = CopyStatus {
             has_leftovers: status.has_leftovers,

@@ -31,7 +31,9 @@ const CATALOG_WAIT_MAX: Duration = Duration::from_secs(2);
 impl Stepper<'_> {
     /// Returns the view's history, if it has one.
     pub(crate) fn history(&self) -> Result<Option<Arc<History>>, SqlError> {
-        let Some(holds) = self.host.holds() else { return Ok(None) };
+        let Some(holds) = self.host.holds().filter(|_| !self.plan.is_derived()) else {
+            return Ok(None);
+        };
         let history = holds.history(self.view.id).cloned();
         let expires = self.plan.streams.iter().any(|stream| stream.definition.retention.is_some());
         if history.is_none() && expires {
@@ -54,7 +56,7 @@ impl Stepper<'_> {
         // Events are gone that the copy lacks, perhaps by a retention that is unknown here yet.
         let has_all_events = has_events_from(pins, &Positions::new());
         let goes_on = |progress: &Progress| self.obstacle(progress, pins).is_none();
-        if has_all_events || progress.is_some_and(goes_on) {
+        if has_all_events || self.plan.is_derived() || progress.is_some_and(goes_on) {
             return Ok(false);
         }
         self.host.refresh_catalog().await?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::NodeId;
+use alluvium_core::ids::{NodeId, PartitionNumber};
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::time::Time;
@@ -18,6 +18,7 @@ use crate::pins::{FragmentOutput, Freshness, PartitionPin};
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
 use crate::rows::Batches;
+use crate::seeding::FoldState;
 
 /// The source of plans and events.
 #[async_trait]
@@ -69,6 +70,13 @@ pub trait DataflowHost: Send + Sync {
         pins: &[PartitionPin],
         columns: &[usize],
     ) -> Result<Batches, SqlError>;
+
+    /// Returns one partition of the fold whose rows `view` stores.
+    async fn fold_state(
+        &self,
+        view: &View,
+        partition: PartitionNumber,
+    ) -> Result<FoldState, SqlError>;
 
     /// Computes a copy again, and returns its row of `AUDIT VIEW`.
     async fn audit_shard(

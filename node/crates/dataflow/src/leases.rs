@@ -133,13 +133,12 @@ impl Maintainer<'_> {
         // An interrupted advance may have stopped inside a transaction. A statement that sets no
         // floor advances the shard to an exact frontier.
         let is_interrupted = !state.is_readable && !floor.is_empty();
-        if is_interrupted || !includes(&progress.frontiers, &floor) {
+        if is_interrupted || plan.is_derived() || !includes(&progress.frontiers, &floor) {
             let known = self
                 .host
                 .pin_inputs(&plan, &Freshness::AtLeast(floor.into_iter().collect()))
                 .await?;
-            let pins = self.pin_beyond(&plan, &progress, &known).await?;
-            state = self.advance(&view, &plan, state, &pins).await?;
+            state = self.advance_beyond(&view, &plan, (state, progress), &known).await?;
         }
         // Writes need the copy of their table, and must not wait for a statement of another node.
         if plan.is_table {

@@ -26,6 +26,9 @@
 //!    state. They follow a `DELETE` by an `erasure`, and a replacement can be their [`heir`].
 //! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
 //!    silent partitions.
+//! 7. Copies share their state. [`layers`] advances a view with the views below it, and `inputs`
+//!    passes their changes up. [`seeding`] starts a copy from a fold, `borrowing` spares a view the
+//!    rows of its tables, and `trimming` deletes what all readers have had.
 //!
 //! # Invariants
 //!
@@ -38,6 +41,7 @@
 
 mod added_columns;
 pub mod advance;
+mod borrowing;
 pub mod bound;
 mod closing;
 pub mod copies;
@@ -48,6 +52,8 @@ pub mod heir;
 mod history;
 pub mod host;
 mod hot;
+mod inputs;
+pub mod layers;
 mod leases;
 mod load_ends;
 mod loads;
@@ -61,9 +67,11 @@ pub mod relay;
 pub mod request;
 pub mod routing;
 pub mod rows;
+pub mod seeding;
 pub mod shards;
 mod state;
 pub mod step_size;
 mod store;
 pub mod temporal;
 mod transfer;
+mod trimming;

@@ -9,6 +9,7 @@ use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::{Closed, Progress};
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::advance::{Stepper, WriteGuard, is_far_ahead};
@@ -49,11 +50,16 @@ impl Maintainer<'_> {
                 state.status().progress.frontiers.entry(stream.id).or_default();
             }
             let (mut pins, closed) = newest?;
-            if !includes(&frontiers(&plan, &pins), &progress.frontiers) {
-                pins = self.pin_beyond(&plan, &progress, &pins).await?;
-            }
             let stepper = Stepper { closed, ..self.stepper(view, &plan)? };
-            let state = stepper.advance(state, &pins).await?;
+            let state = if plan.is_derived() {
+                self.advance_beyond(view, &plan, (state, progress), &pins).await?
+            } else {
+                if !includes(&frontiers(&plan, &pins), &progress.frontiers) {
+                    pins = self.pin_beyond(&plan, &progress, &pins).await?;
+                }
+                stepper.advance(state, &pins).await?
+            };
+            let state = Box::pin(stepper.begin_borrowing(state)).await?;
             stepper.work_on_indexes(state).await.map(drop)
         };
         let dataflows = self.host.copies()?;
@@ -92,7 +98,7 @@ impl Maintainer<'_> {
 
     /// Returns the value that `now()` must reach, if the plan reads the time.
     fn time_of(&self, plan: &DataflowPlan) -> Result<Option<Time>, SqlError> {
-        if !plan.graph.reads_time() {
+        if !plan.reads_time() {
             return Ok(None);
         }
         Ok(Some(self.time.unwrap_or(self.host.copies()?.wall_time())))
@@ -143,6 +149,8 @@ impl Maintainer<'_> {
             let progress =
                 progress.filter(|progress| time <= progress.time && !is_far_ahead(progress, time));
             let progress = progress.filter(|progress| self.has_erased(view, progress));
+            let progress =
+                progress.filter(|it| !plan.is_derived() || self.follows_inputs(plan, it));
             progress.is_some_and(|progress| {
                 plan.streams.iter().all(|stream| {
                     let mut pins = pins[&stream.id].1.iter();
@@ -161,8 +169,17 @@ impl Maintainer<'_> {
             return Ok(state.downgrade());
         }
         // Taking all events that have arrived meanwhile spares the waiting readers their own steps.
-        let pins = self.pin_beyond(plan, &progress, pins).await?;
-        Ok(self.advance(view, plan, state, &pins).await?.downgrade())
+        Ok(self.advance_beyond(view, plan, (state, progress), pins).await?.downgrade())
+    }
+
+    /// Like [`Maintainer::reach`], for use within the advance of another copy.
+    pub(crate) fn reach_boxed<'a>(
+        &'a self,
+        view: &'a View,
+        plan: &'a Arc<DataflowPlan>,
+        pins: &'a Pins,
+    ) -> BoxFuture<'a, Result<ReadGuard, SqlError>> {
+        self.reach(view, plan, pins).boxed()
     }
 
     /// Advances a copy to exactly `pins`.

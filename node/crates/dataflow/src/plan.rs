@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use alluvium_core::ids::PartitionNumber;
+use alluvium_core::ids::{PartitionNumber, StreamId};
 use alluvium_core::meta::holds::Positions;
 use alluvium_core::stream::Stream;
+use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
     Graph, Index, Kept, Operator, Output, Progress, SortKey, StorageError, Stored,
@@ -18,7 +19,7 @@ use crate::bound::StateBound;
 pub struct DataflowPlan {
     /// The operators.
     pub graph: Graph,
-    /// The streams that it reads, each once.
+    /// The streams that it reads, itself or through its inputs, each once.
     pub streams: Vec<Arc<Stream>>,
     /// The input of each source operator.
     pub scans: Vec<Scan>,
@@ -46,6 +47,43 @@ pub struct DataflowPlan {
     pub others: Option<Vec<Arc<DataflowPlan>>>,
     /// What it has from the plan of the generation before it, if it has inherited state.
     pub heritage: Option<Heritage>,
+    /// The views whose state it builds on.
+    pub layers: Layers,
+}
+
+/// The views whose state a plan builds on.
+#[derive(Debug, Default)]
+pub struct Layers {
+    /// The nodes that read the changes of a view.
+    pub inputs: Vec<Input>,
+    /// Those views and all below them, each once, in the order of their locks.
+    pub below: Vec<Upstream>,
+    /// The length of the longest chain of those.
+    pub depth: usize,
+    /// The node that continues the view's own fold, and the stream of that.
+    pub fold: Option<(u16, StreamId)>,
+}
+
+/// A node that reads the changes of a view.
+#[derive(Debug)]
+pub struct Input {
+    /// The index of the node.
+    pub node: u16,
+    /// The view.
+    pub source: Upstream,
+    /// The columns of that view which the node reads.
+    pub columns: Vec<usize>,
+    /// The rows of the node.
+    pub rows: Output,
+}
+
+/// A view whose rows a dataflow stores, with the plan of that.
+#[derive(Clone, Debug)]
+pub struct Upstream {
+    /// The generation, or its [companion](View::companion).
+    pub view: Arc<View>,
+    /// Its plan.
+    pub plan: Arc<DataflowPlan>,
 }
 
 impl Note {
@@ -72,6 +110,22 @@ pub struct Heritage {
 }
 
 impl DataflowPlan {
+    /// Returns true if the state follows from that of other views, and so has no history of its own.
+    pub fn is_derived(&self) -> bool {
+        !self.layers.inputs.is_empty() || self.layers.fold.is_some()
+    }
+
+    /// Returns true if the result depends on `now()`, or on a view that follows the clock.
+    pub fn reads_time(&self) -> bool {
+        let mut below = self.layers.below.iter().map(|below| &below.plan.graph);
+        self.graph.reads_time() || below.any(|graph| graph.reads_time() || graph.has_idle_after())
+    }
+
+    /// Returns true if the plan reads the events of a stream itself.
+    pub fn scans_events_of(&self, stream: StreamId) -> bool {
+        self.scans.iter().any(|scan| self.streams[scan.stream].id == stream)
+    }
+
     /// Returns the warning for a view with an operator whose state can grow for ever.
     pub fn growth_notice(&self, view: &str) -> Option<String> {
         let first = |wanted: StateBound| {

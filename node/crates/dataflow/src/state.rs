@@ -4,13 +4,14 @@
 //! plan can use the state. The stored progress has that of the plan's text, which is all that
 //! releases up to cluster version 10 read and write. In memory, the progress has that of the graph.
 
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
-    self, IndexWork, Limits, Progress, StepError, Stepped, Stored, StoredFingerprint, Writes,
-    index_slice,
+    self, IndexWork, Limits, Progress, StepError, Stepped, Stored, StoredFingerprint, Supplied,
+    Writes, delete_entries, index_slice,
 };
 use arrow::array::RecordBatch;
 use bytes::Bytes;
@@ -18,6 +19,11 @@ use bytes::Bytes;
 use crate::copies::{Dataflows, State};
 use crate::feed::{Feed, Update};
 use crate::plan::DataflowPlan;
+
+/// Returns a token for a place in a journal.
+pub(crate) fn random_token() -> u64 {
+    RandomState::new().hash_one(())
+}
 
 impl State {
     /// Returns the progress if the state is open, intact and that of `plan`.
@@ -110,6 +116,8 @@ impl State {
         progress.set_indexes(&plan.graph.indexes);
         // Nothing records whether the files have been rewritten since the last erasure.
         self.status().has_leftovers |= progress.erased != 0;
+        let borrowing = plan.table_nodes().filter(|it| progress.links.borrowing.contains(&it.node));
+        self.status().tables = borrowing.map(|it| (it.node, it.table.id)).collect();
         self.status().progress.clone_from(&progress);
         self.progress = Some(progress);
         Ok(())
@@ -162,6 +170,7 @@ impl State {
     ) -> Result<T, StepError> {
         let mut progress = self.progress.clone().ok_or(StepError::Stopped)?;
         let (writes, result) = work(&*self.store, &mut progress)?;
+        progress.links.journal.iter_mut().for_each(|journal| journal.interrupt(random_token()));
 
         // If the write fails, only the store knows whether it had an effect.
         self.close();
@@ -170,6 +179,45 @@ impl State {
         self.status().progress.clone_from(&progress);
         self.progress = Some(progress);
         Ok(result)
+    }
+
+    /// Stores the writes that `work` computes from an open state, which leave its rows as they are.
+    /// If steps read those entries, the caller must drop the cache.
+    pub(super) fn amend(
+        &mut self,
+        work: impl FnOnce(&dyn Stored, &mut Progress) -> Result<Writes, StepError>,
+    ) -> Result<(), SqlError> {
+        let open = self.progress.clone().zip(self.plan.clone());
+        let (mut progress, plan) = open.ok_or_else(|| SqlError::unavailable(StepError::Stopped))?;
+        let writes = work(&*self.store, &mut progress).map_err(SqlError::unavailable)?;
+
+        // Other copies read without the lock, and then check the status.
+        self.status().progress.clone_from(&progress);
+        if let Err(error) = self.write(&plan, &writes, &progress) {
+            self.close();
+            return Err(SqlError::unavailable(error));
+        }
+        self.progress = Some(progress);
+        Ok(())
+    }
+
+    /// Deletes up to this many slices of the first map of a node. It is empty if that is enough.
+    pub(super) fn delete_entries(&mut self, node: u16, slices: usize) -> Result<(), SqlError> {
+        // The cursor only spares single slices the tombstones of those before.
+        let known = self.deleting.take().filter(|(known, _)| *known == node && slices == 1);
+        let mut next = Some(known.map(|(_, cursor)| cursor).unwrap_or_default());
+        self.cache = None;
+        for _ in 0..slices {
+            let Some(cursor) = next.take() else { break };
+            self.amend(|stored, progress| {
+                let mut writes = Writes::default();
+                let usage = &mut progress.usage[usize::from(node)];
+                next = delete_entries(stored, node, &cursor, &mut writes, usage)?;
+                Ok(writes)
+            })?;
+        }
+        self.deleting = next.map(|cursor| (node, cursor));
+        Ok(())
     }
 
     pub(super) fn write(
@@ -191,6 +239,7 @@ impl State {
         &mut self,
         plan: &DataflowPlan,
         events: &[RecordBatch],
+        supplied: &Supplied,
         mut progress: Progress,
         limits: &Limits,
         dataflows: &Dataflows,
@@ -199,20 +248,39 @@ impl State {
         let is_first =
             progress.usage.is_empty() || (was_inheriting && progress.inherited.is_none());
         let mut loan = if self.is_fork() { None } else { dataflows.caches.lend(&mut self.cache) };
-        let Stepped { mut writes, changes, emitted } = match &mut loan {
+        let Stepped { mut writes, mut lent, changes, is_dropping, emitted } = match &mut loan {
             Some(loan) => {
                 let cached = loan.cache.over(&*self.store, &progress)?;
-                dataflow::step(&plan.graph, events, &cached, &mut progress, limits)?
+                dataflow::step_supplied(
+                    &plan.graph,
+                    events,
+                    supplied,
+                    &cached,
+                    &mut progress,
+                    limits,
+                )?
             }
-            None => dataflow::step(&plan.graph, events, &*self.store, &mut progress, limits)?,
+            None => dataflow::step_supplied(
+                &plan.graph,
+                events,
+                supplied,
+                &*self.store,
+                &mut progress,
+                limits,
+            )?,
         };
         if is_first {
             writes.put_fingerprint(plan.fingerprint);
         }
+        if let Some(journal) = &mut progress.links.journal {
+            journal.append(&plan.graph.output, &changes, random_token(), &mut lent)?;
+        }
+        let is_sent = !changes.weights.is_empty() && (!is_dropping || limits.reports_drops);
 
         // A step that has only moved the time leaves subscribers nothing to hear of.
         let stays_readable = self.is_readable
-            && changes.weights.is_empty()
+            && !is_sent
+            && supplied.changes.is_empty()
             && progress.deferred.is_empty()
             && self.progress.as_ref().is_some_and(|known| known.frontiers == progress.frontiers);
 
@@ -220,14 +288,17 @@ impl State {
         let cache = self.cache;
         self.close();
         let feed = std::mem::take(&mut self.feed);
+        let own_puts = writes.puts.len();
+        writes.puts.append(&mut lent.puts);
         self.write(plan, &writes, &progress)?;
         if let Some(loan) = &mut loan {
+            writes.puts.truncate(own_puts);
             loan.cache.write(&writes);
         }
         self.cache = cache;
         self.feed = feed;
         self.status().rates.add(&emitted, dataflows.now());
-        if !changes.weights.is_empty() {
+        if is_sent {
             self.feed.send(|| Update::Rows(Arc::new(changes)));
         }
         self.status().progress.clone_from(&progress);
@@ -241,6 +312,7 @@ impl State {
         if !self.is_readable {
             self.feed.send(|| Update::Reached(Arc::new(progress.frontiers.clone())));
         }
+        self.status().progress.frontiers.clone_from(&progress.frontiers);
         self.progress = Some(progress);
         self.is_readable = true;
         let mut status = self.status();

@@ -53,6 +53,7 @@ pub mod testing;
 mod transaction;
 pub mod views;
 
+pub use crate::context::companions::COMPANION_ROWS_MIN;
 pub use alluvium_sql::settings;
 
 pub use self::context::QueryResult;

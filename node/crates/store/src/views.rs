@@ -35,7 +35,7 @@ use crate::view_partition::{QuarantinedEvent, ViewPartitionId};
 pub use cursor::GroupCursor;
 pub use rows::ViewContents;
 pub(crate) use transfer::clear_imports;
-pub use transfer::{ViewChunk, ViewImport};
+pub use transfer::{ChunkState, ViewChunk, ViewImport};
 
 /// Maximum quarantined events stored per view partition. This is enough for diagnosis, and takes
 /// only a few megabytes if every event of a stream fails.

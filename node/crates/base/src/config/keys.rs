@@ -448,6 +448,13 @@ pub const KEYS: &[Key] = &[
         help: "Maximum number of open calls on one gRPC connection",
     },
     Key {
+        name: "subscription_history",
+        flag: "subscription-history",
+        value_name: Some("DURATION"),
+        default: "1h",
+        help: "Time within which subscribers of a view without the option history can resume",
+    },
+    Key {
         name: "connection_age",
         flag: "connection-age",
         value_name: Some("DURATION"),

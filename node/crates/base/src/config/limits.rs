@@ -28,6 +28,8 @@ pub struct Limits {
     pub connection_calls: u32,
     /// The age at which a connection stops accepting calls, so that the client opens another.
     pub connection_age: Duration,
+    /// The length of the change log that a view gets from its first subscriber. Zero gives it none.
+    pub subscription_history: Duration,
 }
 
 impl Limits {
@@ -45,6 +47,7 @@ impl Limits {
             call_timeout: settings.or_default("call_timeout", duration)?,
             connection_calls: settings.or_default("connection_calls", parse_count)?,
             connection_age: settings.or_default("connection_age", duration)?,
+            subscription_history: settings.or_default("subscription_history", parse_duration)?,
         })
     }
 }

@@ -90,6 +90,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     segment_bytes = '1MB'\nsegment_age = '2s'\ninject_view_panic = 'v'\n\
     query_timeout = '5s'\nquery_memory_bytes = '9MB'\nspill_bytes = '1GB'\n\
     transaction_timeout = '6s'\nresult_rows = 7\nresult_bytes = '8MB'\nconnection_calls = 3\n\
+    subscription_history = '2m'\n\
     connection_age = '2h'\nmessage_bytes = '9MB'\ncall_timeout = '9s'\n\
     [tls]\ncert = 'tc'\nkey = 'tk'\nclient_ca = 'ta'\npeer_cert = 'pc'\n\
     peer_key = 'pk'\npeer_ca = 'pa'\ncrl = 'r.pem'\n\
@@ -154,6 +155,7 @@ const EVERY_FLAG: [(&str, &str); 60] = [
     ("result_rows", "7"),
     ("result_bytes", "8MB"),
     ("connection_calls", "3"),
+    ("subscription_history", "2m"),
     ("connection_age", "2h"),
     ("message_bytes", "9MB"),
     ("call_timeout", "9s"),

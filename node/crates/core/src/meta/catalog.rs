@@ -381,7 +381,9 @@ impl Meta {
             MetaCommand::ResumeView { name } => self.views.resume(name),
             MetaCommand::CancelView { name } => self.views.cancel(name),
             MetaCommand::SetChangeLog(command) => command.apply(&mut self.views),
-            MetaCommand::IndexView { name, change } => self.views.index(name, &change),
+            MetaCommand::IndexView { name, change } => {
+                self.views.index(name, &change, self.cluster_version())
+            }
             MetaCommand::Join { token, name, addresses, locality, versions, at } => {
                 let joining = Registration { token, name, addresses, locality, versions, at };
                 self.members.join(joining)

@@ -29,10 +29,20 @@ impl SetChangeLog {
             return MetaOutcome::Invalid { reason };
         }
         let concerns =
-            |view: &View| view.definition.name == self.name && view.definition.options.dataflow;
+            |view: &View| view.definition.name == self.name && view.definition.materialized;
         if !views.generations().any(concerns) {
             return MetaOutcome::ViewUnknown { name: self.name };
         }
+
+        // An implicit log is for one generation, and yields to any that it has got meanwhile.
+        let implicit = self.log.filter(|log| log.is_implicit());
+        let concerns = |view: &View| {
+            let is_its_own = |log: ChangeLog| {
+                view.definition.options.change_log.is_none()
+                    && log == ChangeLog::implicit(view.id, log.history)
+            };
+            concerns(view) && implicit.is_none_or(is_its_own)
+        };
         views.change_each(concerns, |view| view.definition.options.change_log = self.log);
         MetaOutcome::ViewAltered
     }

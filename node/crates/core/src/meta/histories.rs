@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::holds::{CopyId, FlushedCopy, HeldStream, History, HoldChange, Holds, Inputs};
+use super::layers::is_layered;
 use super::members::{Member, MemberState};
 use super::version::DATAFLOW_HISTORY;
 use super::{Meta, MetaOutcome};
@@ -195,7 +196,7 @@ impl Meta {
     /// Returns the history that a generation has with its present inputs. Once it has one, it
     /// keeps it, because an owner may still act on a retention that was just removed.
     fn history_of(&self, view: &View) -> Option<History> {
-        if !view.definition.options.dataflow {
+        if !self.reads_events(view) {
             return None;
         }
         let inputs = self.inputs_of(view);
@@ -243,7 +244,7 @@ impl Meta {
     /// Returns the tables that a generation may read in a temporal join: all those of a dataflow
     /// that also reads a stream.
     fn joined_tables(&self, view: &View) -> Vec<StreamId> {
-        if !view.definition.options.dataflow {
+        if !self.reads_events(view) {
             return Vec::new();
         }
         let inputs = self.inputs_of(view);
@@ -276,6 +277,12 @@ impl Meta {
             holders.extend(nodes.into_iter().map(|node| CopyId { node, shard }));
         }
         holders
+    }
+
+    /// Returns true for a dataflow that computes all views below it from their events.
+    fn reads_events(&self, view: &View) -> bool {
+        let definition = &view.definition;
+        definition.options.dataflow && !is_layered(definition, self.streams(), self.views())
     }
 
     fn inputs_of(&self, view: &View) -> Inputs<'_> {

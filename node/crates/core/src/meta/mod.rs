@@ -55,6 +55,7 @@ mod histories;
 pub mod holds;
 pub mod holds_codec;
 mod inheritance;
+pub mod layers;
 mod learners;
 pub mod locality;
 pub mod member_codec;

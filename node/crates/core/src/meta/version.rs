@@ -114,6 +114,10 @@ pub const STORED_PLANS: u32 = 11;
 /// From this version on, a view can have a change log, and the frontiers of tables have epochs.
 pub const CHANGE_LOGS: u32 = 11;
 
+/// From this version on, views read the changes of other views and borrow the rows of tables, and
+/// any materialized view can have indexes.
+pub const SHARED_STATE: u32 = 11;
+
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -255,6 +259,9 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::IndexView { .. } => ("change the indexes of a view", TABLES),
         MetaCommand::CreateStream { definition, .. } if !definition.schema.is_plain() => {
             ("create stream with column options or an input policy", SCHEMA_CHANGES)
+        }
+        MetaCommand::CreateView { definition, .. } if definition.options.layered => {
+            ("create view over the changes of other views", SHARED_STATE)
         }
         MetaCommand::CreateView { definition, .. } if definition.options.dataflow => {
             ("create view as a dataflow", DATAFLOWS)

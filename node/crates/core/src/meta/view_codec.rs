@@ -5,10 +5,12 @@
 //! ```text
 //! definition: name text | query text | materialized flag | reads: list of text
 //!             | folds: optional u64 | retention: optional u64 | lateness u64
-//!             | emit_final_after: optional u64 | dataflow | delays | log | dialect
+//!             | emit_final_after: optional u64 | dataflow | layered | delays | log | dialect
 //!             | on_error u8, 1 quarantine, 2 park
 //! dataflow:   nothing, or: 4 u8, or: 5 u8 | indexes: list of index,
-//!             or: 6 u8 | shards u32 | replicas u32
+//!             or: 6 u8 | shards u32 | replicas u32,
+//!             or for a view that is no dataflow: 9 u8 | indexes: list of index
+//! layered:    nothing, or: 10 u8
 //! delays:     nothing, or: 7 u8 | final_after: optional u64 | idle_after: optional u64
 //! log:        nothing, or: 8 u8 | id u64 | history u64
 //! dialect:    nothing for the original one, or: 3 u8 | time_zone text
@@ -42,6 +44,8 @@ const INDEXED_DATAFLOW: u8 = 5;
 const SHARDED_DATAFLOW: u8 = 6;
 const DELAYS: u8 = 7;
 const CHANGE_LOG: u8 = 8;
+const INDEXES: u8 = 9;
+const LAYERED: u8 = 10;
 
 /// A view validation error. It is permanent: the definition must be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -186,10 +190,13 @@ pub fn encode_view_definition(writer: &mut Writer, definition: &ViewDefinition) 
         writer.u32(shards);
         writer.u32(replicas);
     } else if !options.indexes.is_empty() {
-        writer.u8(INDEXED_DATAFLOW);
+        writer.u8(if options.dataflow { INDEXED_DATAFLOW } else { INDEXES });
         encode_indexes(writer, &options.indexes);
     } else if options.dataflow {
         writer.u8(DATAFLOW);
+    }
+    if options.layered {
+        writer.u8(LAYERED);
     }
     if options.final_after.is_some() || options.idle_after.is_some() {
         writer.u8(DELAYS);
@@ -229,8 +236,16 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
         SHARDED_DATAFLOW => Some(Sharding { shards: reader.u32()?, replicas: reader.u32()? }),
         _ => None,
     };
-    let indexes = if tag == INDEXED_DATAFLOW { decode_indexes(reader)? } else { Vec::new() };
-    if dataflow {
+    let has_indexes = matches!(tag, INDEXED_DATAFLOW | INDEXES);
+    let indexes = if has_indexes { decode_indexes(reader)? } else { Vec::new() };
+    if tag == INDEXES && indexes.is_empty() {
+        return Err(Malformed::inconsistent("the indexes of a view are empty"));
+    }
+    if dataflow || has_indexes {
+        (at, tag) = (reader.position(), reader.u8()?);
+    }
+    let layered = tag == LAYERED;
+    if layered {
         (at, tag) = (reader.position(), reader.u8()?);
     }
     let mut final_after = None;
@@ -267,6 +282,7 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
         emit_final_after,
         on_error,
         dataflow,
+        layered,
         indexes,
         sharding,
         final_after,

@@ -31,6 +31,7 @@ use std::sync::Arc;
 use super::catalog::{FIRST_ID, allocate_id};
 use super::outcome::{MetaOutcome, TableKind};
 use super::rename::RenameView;
+use super::version::SHARED_STATE;
 use super::view_codec::{decode_view, encode_view};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{PartitionNumber, StreamId, ViewId};
@@ -287,11 +288,13 @@ impl Views {
         MetaOutcome::ViewRenamed
     }
 
-    /// Changes the indexes of a view's generations that are dataflows.
-    pub fn index(&mut self, name: String, change: &IndexChange) -> MetaOutcome {
+    /// Changes the indexes of a view's generations. Before [`SHARED_STATE`], only dataflows have any.
+    pub fn index(&mut self, name: String, change: &IndexChange, version: u32) -> MetaOutcome {
         let concerns = |view: &View| {
             let options = &view.definition.options;
-            view.definition.name == name && options.dataflow && options.sharding.is_none()
+            let has_rows =
+                options.dataflow || view.definition.materialized && SHARED_STATE <= version;
+            view.definition.name == name && has_rows && options.sharding.is_none()
         };
         if !self.entries.values().flat_map(generations).any(|view| concerns(view)) {
             return MetaOutcome::ViewUnknown { name };

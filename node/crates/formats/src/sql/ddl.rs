@@ -133,7 +133,7 @@ pub fn create_view(definition: &ViewDefinition) -> String {
         ("emit_final_after", options.emit_final_after.map(length)),
         ("final_after", options.final_after.map(length)),
         ("idle_after", options.idle_after.map(length)),
-        ("history", options.change_log.map(|log| length(log.history))),
+        ("history", options.declared_log().map(|log| length(log.history))),
         ("on_error", on_error),
         ("dataflow", options.dataflow.then(|| "true".into())),
         ("shards", options.sharding.map(|it| it.shards.to_string())),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::view::View;
 use alluvium_dataflow::copies::{State, blocking};
-use alluvium_dataflow::maintainer::Maintainer;
+use alluvium_dataflow::maintainer::{Maintainer, changed};
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::ranges::has_events_from;
 use alluvium_dataflow::rows::Batches;
@@ -30,7 +30,18 @@ impl Context {
         let mut scratch =
             Arc::clone(&self.dataflows()?.copy(view.id, plan.shard).scratch).write_owned().await;
         let pins = self.pin_sources(plan, &Freshness::Linearizable).await?;
-        let held = self.maintainer().reach(view, plan, &pins).await?;
+        let mut held = self.maintainer().reach(view, plan, &pins).await?;
+        scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
+        (scratch, _) = self.maintainer().stepper(view, plan)?.open(scratch).await?;
+        if plan.is_derived() {
+            // Other views cannot go back, so both copies must read them at the same moment.
+            drop(held);
+            let (state, _) = self.maintainer().lock(view, plan).await?;
+            let both =
+                self.maintainer().advance_derived(view, plan, vec![state, scratch], &pins).await?;
+            let [state, second] = <[_; 2]>::try_from(both).map_err(|_| changed(view))?;
+            (held, scratch) = (state.downgrade(), second);
+        }
         let (progress, stored) =
             (held.progress.clone().unwrap_or_default(), all(plan, &held).await);
         drop(held);
@@ -41,11 +52,11 @@ impl Context {
         let history = self.host.view_holds().and_then(|holds| holds.history(view.id).cloned());
         let mut rebuilt = None;
         if history.as_ref().is_none_or(|history| has_events_from(&pins, &history.origins)) {
-            scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
-            (scratch, _) = self.maintainer().stepper(view, plan)?.open(scratch).await?;
-            let closed = Some(progress.marks.closed);
-            let maintainer = Maintainer { time: progress.time, closed, ..self.maintainer() };
-            scratch = maintainer.advance(view, plan, scratch, &pins).await?;
+            if !plan.is_derived() {
+                let closed = Some(progress.marks.closed);
+                let maintainer = Maintainer { time: progress.time, closed, ..self.maintainer() };
+                scratch = maintainer.advance(view, plan, scratch, &pins).await?;
+            }
             rebuilt = Some(summarize(all(plan, &scratch).await).await?);
             blocking(move || scratch.clear()).await??;
         }

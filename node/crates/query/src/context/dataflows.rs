@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use alluvium_base::crypto::sha256;
 use alluvium_core::change_log::Deletions;
-use alluvium_core::ids::{NodeId, Offset, ViewId};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, ViewId};
 use alluvium_core::meta::holds::{Holds, Positions};
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::time::Time;
@@ -16,6 +16,7 @@ use alluvium_dataflow::pins::{FragmentOutput, Freshness, PartitionPin};
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::ranges::Pins;
 use alluvium_dataflow::rows::Batches;
+use alluvium_dataflow::seeding::FoldState;
 use alluvium_dataflow::shards::Shards;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::HashKey;
@@ -27,11 +28,14 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use super::Context;
+use crate::views::CompiledView;
 use crate::views::dataflow::read::log::Log;
 use crate::views::dataflow::read::table::RowsTable;
 
 /// The part of the engine's interface that maintains dataflows.
 pub(crate) trait Maintain {
+    fn maintained_companions(&self, view: &Arc<View>, is_large: bool) -> Vec<(Arc<View>, bool)>;
+
     fn maintain<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>>;
 
     fn catch_up<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>>;
@@ -44,6 +48,10 @@ pub(crate) trait Maintain {
 }
 
 impl Maintain for Context {
+    fn maintained_companions(&self, view: &Arc<View>, is_large: bool) -> Vec<(Arc<View>, bool)> {
+        self.companions(view, is_large)
+    }
+
     fn maintain<'a>(&'a self, view: &'a View, shard: u32) -> BoxFuture<'a, Result<(), SqlError>> {
         async move { self.maintainer().maintain(view, shard).await }.boxed()
     }
@@ -133,6 +141,15 @@ impl DataflowHost for Context {
         Ok(batches.map_err(SqlError::from).boxed())
     }
 
+    async fn fold_state(
+        &self,
+        view: &View,
+        partition: PartitionNumber,
+    ) -> Result<FoldState, SqlError> {
+        let fold = View { id: view.id.generation(), ..view.clone() };
+        Ok(self.host.fold_state(&fold, partition).await?)
+    }
+
     async fn audit_shard(
         &self,
         view: &View,
@@ -192,7 +209,17 @@ impl Context {
     /// Returns the deletions that have reached a dataflow.
     pub(crate) fn deletions_below(&self, view: ViewId, plan: &DataflowPlan) -> Deletions {
         let holds = self.host.view_holds();
-        let history = holds.as_ref().and_then(|holds| holds.history(view));
+        let views = self.host.views();
+        let ids = plan.layers.below.iter().map(|below| below.view.id).chain([view]);
+        let erasures = ids.map(ViewId::generation).filter_map(|id| {
+            // The heir of a fold is as new as the `DELETE` that has ended its predecessor.
+            let history = holds.as_ref().and_then(|holds| holds.history(id));
+            history.map(|history| history.erasures.newest).or_else(|| {
+                let mut current = views.values().map(|entry| &entry.current);
+                let heir = current.find(|view| plan.is_derived() && view.id == id)?;
+                heir.lineage.as_ref()?.ended_predecessor().map(|_| heir.id.0)
+            })
+        });
         let events = plan.streams.iter().map(|stream| {
             let counts = stream.partitions().flat_map(|(partition, _)| {
                 let deleted = stream.definition.schema.deleted().of(partition);
@@ -200,21 +227,31 @@ impl Context {
             });
             (stream.id, hash(&list(counts)))
         });
-        Deletions {
-            erasure: history.map_or(0, |history| history.erasures.newest),
-            events: events.collect(),
-        }
+        Deletions { erasure: erasures.fold(0, u64::wrapping_add), events: events.collect() }
+    }
+
+    /// Compiles a generation or a companion according to the present catalog.
+    pub(crate) fn compiled_generation(&self, view: &View) -> Result<Arc<CompiledView>, SqlError> {
+        // Only a view that was renamed takes a search.
+        let (streams, views) = self.host.catalogs();
+        let entries = views.get(&view.definition.name).into_iter().chain(views.values());
+        let mut generations = entries.flat_map(|it| it.next.iter().chain([&it.current]));
+        let present = generations.find(|it| it.id == view.id.generation());
+        let of =
+            self.compiler.referenced(present.ok_or_else(|| changed(view))?, &streams, &views)?;
+        Ok(match view.id.companion() {
+            Some(kind) => self.compiler.companion(&of, kind, &streams, &views)?.compiled,
+            None => of.compiled,
+        })
     }
 
     /// Returns the plan of a generation according to the present catalog.
     pub(crate) fn dataflow_of(&self, view: &View) -> Result<Arc<DataflowPlan>, SqlError> {
-        let (streams, views) = self.host.catalogs();
+        let streams = self.host.catalog();
         if let Some(table) = streams.values().find(|it| ViewId::of_table(it.id) == view.id) {
             return Ok(self.rows_table(table)?.plan);
         }
-        let mut generations = views.values().flat_map(|it| it.next.iter().chain([&it.current]));
-        let present = generations.find(|it| it.id == view.id).ok_or_else(|| changed(view))?;
-        let plan = self.compiler.compiled(present, &streams, &views)?.dataflow.clone();
+        let plan = self.compiled_generation(view)?.dataflow.clone();
         plan.ok_or_else(|| SqlError::internal("the view is not a dataflow"))
     }
 }

@@ -22,6 +22,10 @@ const BUILD_TOLERATED: Duration = Duration::from_secs(1);
 impl Context {
     /// Returns false if reads of some rows are sure to use this node's copy.
     pub(super) fn may_forward(&self, rows: &RowsTable) -> Result<bool, SqlError> {
+        // Each node has the companions that it needs itself.
+        if rows.view.id.companion().is_some() {
+            return Ok(false);
+        }
         Ok(rows.plan.shards().is_some() || !self.dataflows()?.is_built(rows.view.id, 0))
     }
 

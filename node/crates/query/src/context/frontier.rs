@@ -9,7 +9,8 @@
 //! Writes need the copy of their table, and must not wait for views. A statement that reads a view
 //! therefore exchanges the lock of each table for a [fork](alluvium_dataflow::fork) at once.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
@@ -17,7 +18,9 @@ use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::View;
 use alluvium_dataflow::advance::WriteGuard;
 use alluvium_dataflow::copies::blocking;
-use alluvium_dataflow::maintainer::{Maintainer, ReadGuard, ends, frontiers};
+use alluvium_dataflow::layers::Locked;
+use alluvium_dataflow::maintainer::{ReadGuard, ends, frontiers};
+use alluvium_dataflow::plan::Upstream;
 use alluvium_dataflow::ranges::Pins;
 use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::shards::{Leases, Shards};
@@ -67,6 +70,8 @@ struct Scanned<'a> {
     /// The dataflows in the order in which every statement locks them. Tables come last, so that
     /// their forks do not grow while the statement waits for the lock of a view.
     dataflows: Vec<&'a RowsTable>,
+    /// The views whose changes those read, in the same order.
+    inputs: Vec<Upstream>,
     is_recursive: bool,
 }
 
@@ -126,6 +131,7 @@ impl Context {
         for (stream, pins) in pins.values() {
             report(&stream.definition.name, &ends(pins));
         }
+        let mut rows_read = 0;
         for (table, copy) in dataflows.iter().zip(&held) {
             let Some(progress) = supply(table, copy, is_recursive) else { continue };
             for stream in &table.plan.streams {
@@ -133,6 +139,8 @@ impl Context {
             }
             let name = &table.view.definition.name;
             notices.extend(quarantined_rows_notice(name, progress.quarantined));
+            notices.extend(self.input_notices(table));
+            rows_read += usize::try_from(progress.rows).unwrap_or(0);
             if !table.plan.is_table {
                 notices.extend(staging::view_notice(self, &table.view, &table.plan.streams));
             }
@@ -146,9 +154,13 @@ impl Context {
         for table in groups {
             let Some(read) = table.result() else { continue };
             report(table.stream(), &read.frontier);
+            rows_read += read.groups.row_estimate();
             notices.extend(quarantine_notice(&table.view().definition.name, read.quarantined));
             notices.extend(staging::view_notice(self, table.view(), &[]));
         }
+        self.request_companions(&pinned.named, rows_read);
+        let mut seen = BTreeSet::new();
+        notices.retain(|notice| seen.insert(notice.clone()));
         Ok(Physical { plan, as_of, notices })
     }
 
@@ -173,11 +185,19 @@ impl Context {
         if !is_exact {
             for table in tables {
                 // A long backfill runs here, while no other dataflow is locked.
-                // Another node cannot move its copy to the time of this statement's other views.
+                // Another node cannot move its copy to the time of this statement's other views, nor
+                // together with their inputs.
+                let is_tied =
+                    table.plan.reads_time() || table.plan.is_derived() || scanned.is_input(table);
                 if self.may_forward(table)?
-                    && (is_alone || !table.plan.graph.reads_time())
+                    && (is_alone || !is_tied)
                     && let Some(shards) = Box::pin(self.reach_elsewhere(table, pins)).await?
                 {
+                    if table.plan.is_derived() {
+                        let (leases, totals) =
+                            shards.hold_together(frontiers(&table.plan, pins)).await?;
+                        return Ok(vec![Stopped::Shards(Box::new(leases), Some(Box::new(totals)))]);
+                    }
                     elsewhere.insert(table.view.id, shards);
                     continue;
                 }
@@ -187,46 +207,67 @@ impl Context {
                 }
             }
         }
-        let mut locked = Vec::with_capacity(tables.len());
-        for table in tables {
-            let reached = elsewhere.remove(&table.view.id);
-            let (mut stopped, progress) = self.stop(table, reached, pins, freshness).await?;
-            if table.plan.is_table
-                && scanned.has_views()
-                && let Stopped::Copy(state) = &mut stopped
-            {
-                *state = state.fork().await;
-            }
-            locked.push((stopped, progress));
-        }
+        Box::pin(self.align_locked(freshness, scanned, elsewhere, pins)).await
+    }
 
+    /// Locks the scanned dataflows and their inputs, and advances them to one cut. `elsewhere` has
+    /// those that are read on other nodes.
+    async fn align_locked(
+        &self,
+        freshness: &Freshness,
+        scanned: &Scanned<'_>,
+        mut elsewhere: BTreeMap<ViewId, Shards>,
+        pins: &mut Pins,
+    ) -> Result<Vec<Stopped<ReadGuard>>, SqlError> {
         // The dataflows stand at cuts of different streams, whose union need not be a cut.
+        let all = scanned.locked();
         let mut floors: Frontiers = pins.iter().map(|(id, (_, pins))| (*id, ends(pins))).collect();
-        for (table, (_, progress)) in tables.iter().zip(&locked) {
-            for (id, reached) in progress.iter().flat_map(|it| &it.frontiers) {
-                let Some(floor) = floors.get_mut(id) else { continue };
-                floor.merge(reached);
-                if freshness.is_exact(*id) && *floor != ends(&pins[id].1) {
-                    return Err(passed(&table.view.definition.name));
+        let mut copies = Vec::new();
+        let mut leased = BTreeMap::new();
+        let lock_all = async {
+            for of in &all {
+                let id = of.view.id;
+                let (stopped, progress) =
+                    self.stop(of, elsewhere.remove(&id), pins, freshness).await?;
+                match stopped {
+                    Stopped::Copy(mut state) => {
+                        if of.plan.is_table && scanned.has_views() {
+                            state = state.fork().await;
+                        }
+                        let is_kept = scanned.dataflows.iter().any(|table| table.view.id == id);
+                        copies.push(Locked { of: of.clone(), state, is_kept });
+                    }
+                    Stopped::Shards(leases, _) => drop(leased.insert(id, leases)),
+                }
+                for (stream, reached) in progress.iter().flat_map(|it| &it.frontiers) {
+                    let Some(floor) = floors.get_mut(stream) else { continue };
+                    floor.merge(reached);
+                    if freshness.is_exact(*stream) && *floor != ends(&pins[stream].1) {
+                        return Err(passed(&of.view.definition.name));
+                    }
                 }
             }
-        }
+            Ok(())
+        };
+        let maintainer = self.maintainer();
+        maintainer
+            .while_ordered(if scanned.inputs.is_empty() { &[] } else { &all }, lock_all)
+            .await?;
         self.move_to_cut(freshness, scanned, floors, pins).await?;
+        if all.is_empty() {
+            return Ok(Vec::new());
+        }
 
-        // The dataflows that read the time all move to the same one.
-        let time = self.host.dataflows().map(|dataflows| dataflows.wall_time());
-        let maintainer = Maintainer { time, ..self.maintainer() };
-        let mut held = Vec::with_capacity(tables.len());
-        for (table, (state, _)) in tables.iter().zip(locked) {
-            held.push(match state {
-                Stopped::Copy(state) => Stopped::Copy(
-                    maintainer.advance(&table.view, &table.plan, state, pins).await?.downgrade(),
-                ),
-                Stopped::Shards(leases, _) => {
+        let mut copies = maintainer.advance_together(copies, pins).await?.into_iter();
+        let mut held = Vec::with_capacity(scanned.dataflows.len());
+        for table in &scanned.dataflows {
+            match leased.remove(&table.view.id) {
+                None => held.extend(copies.next().map(|state| Stopped::Copy(state.downgrade()))),
+                Some(leases) => {
                     let totals = leases.advance(frontiers(&table.plan, pins)).await?;
-                    Stopped::Shards(leases, Some(Box::new(totals)))
+                    held.push(Stopped::Shards(leases, Some(Box::new(totals))));
                 }
-            });
+            }
         }
         Ok(held)
     }
@@ -235,12 +276,11 @@ impl Context {
     /// shards, if the statement has found them already.
     async fn stop(
         &self,
-        table: &RowsTable,
+        Upstream { view, plan }: &Upstream,
         reached: Option<Shards>,
         pins: &Pins,
         freshness: &Freshness,
     ) -> Result<(Stopped<WriteGuard>, Vec<Progress>), SqlError> {
-        let RowsTable { view, plan, .. } = table;
         if reached.is_none() && plan.shards().is_none() {
             let (state, progress) = self.maintainer().lock(view, plan).await?;
             return Ok((Stopped::Copy(state), vec![progress]));
@@ -318,6 +358,20 @@ impl Scanned<'_> {
             }
         }
         sources
+    }
+
+    /// Returns the dataflows and their inputs, in the order of their locks.
+    fn locked(&self) -> Vec<Upstream> {
+        let mut all = self.inputs.clone();
+        for RowsTable { view, plan, .. } in self.dataflows.iter().filter(|it| !self.is_input(it)) {
+            all.push(Upstream { view: Arc::clone(view), plan: Arc::clone(plan) });
+        }
+        all.sort_by_key(|of| (of.plan.is_table, of.lock_order()));
+        all
+    }
+
+    fn is_input(&self, table: &RowsTable) -> bool {
+        self.inputs.iter().any(|input| input.view.id == table.view.id)
     }
 
     fn has_views(&self) -> bool {
@@ -406,7 +460,8 @@ fn scans<'a>(plan: &LogicalPlan, planning: &'a Planning) -> Result<Scanned<'a>, 
         {
             let id = table.view.id;
             let is_table = table.plan.streams.iter().any(|it| ViewId::of_table(it.id) == id);
-            dataflows.insert((is_table, id), table.as_ref());
+            dataflows.insert((is_table, Reverse(table.plan.layers.depth), id), table.as_ref());
+            found.inputs.extend_from_slice(&table.plan.layers.below);
         } else if let Some(table) = provider.downcast_ref::<StreamTable>() {
             found
                 .streams
@@ -417,6 +472,8 @@ fn scans<'a>(plan: &LogicalPlan, planning: &'a Planning) -> Result<Scanned<'a>, 
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
+    found.inputs.sort_by_key(Upstream::lock_order);
+    found.inputs.dedup_by_key(|input| input.view.id);
     Ok(Scanned { dataflows: dataflows.into_values().collect(), ..found })
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod appends;
 pub(crate) mod authorize;
 mod caller;
+pub(crate) mod companions;
 pub(crate) mod copy_audit;
 pub(crate) mod dataflows;
 pub(crate) mod deletions;
@@ -73,9 +74,9 @@ use crate::rights::Rights;
 use crate::scan::segments::Footers;
 use crate::scan::table::HiddenColumns;
 use crate::transaction::{Transaction, WriteProgress};
+use crate::views::compile::ReferencedView;
 use crate::views::dataflow::read::table::RowsTable;
 use crate::views::dataflow::tables::TablePlans;
-use crate::views::expand::ReferencedView;
 use crate::views::fold::groups::GroupsTable;
 use crate::views::{ViewCompiler, window_rewrite};
 
@@ -213,6 +214,23 @@ impl Context {
         references: &[TableReference],
         freshness: &Freshness,
     ) -> Result<Pinned, SqlError> {
+        // A companion may have passed an exact frontier.
+        let mut reads_companions = !matches!(freshness, Freshness::AsOf(_));
+        loop {
+            let pinned = self.pin_named(references, freshness, reads_companions).await?;
+            if !self.has_lagging_companion(&pinned) {
+                return Ok(pinned);
+            }
+            reads_companions = false;
+        }
+    }
+
+    async fn pin_named(
+        &self,
+        references: &[TableReference],
+        freshness: &Freshness,
+        reads_companions: bool,
+    ) -> Result<Pinned, SqlError> {
         let (catalog, views) = self.host.catalogs();
         let rights = self.rights();
         let mut references = references.to_vec();
@@ -236,7 +254,7 @@ impl Context {
             if catalog.contains_key(name) {
                 names.insert(name.to_string());
             } else if views.contains_key(name) {
-                self.name_view(name, &catalog, &views, &mut named, &mut names)?;
+                self.name_view(name, &catalog, &views, reads_companions, &mut named, &mut names)?;
             } else if !self.is_built_in(name) {
                 let known = catalog.keys().chain(views.keys()).map(String::as_str);
                 return Err(SqlError::unknown_stream(name, known));

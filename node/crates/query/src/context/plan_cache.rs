@@ -43,6 +43,7 @@ use super::{Context, Pinned, Planning, staging};
 use crate::foreign;
 use crate::host::{Freshness, quarantine_notice};
 use crate::output;
+use crate::views::compile::ReferencedView;
 use crate::views::fold::groups::GroupsTable;
 use crate::views::fold::lookup::{Lookup, Planned, without_values};
 use crate::views::fold::lookup_filter::{LookupPredicate, evaluate};
@@ -93,6 +94,8 @@ struct Entries<T> {
 /// A cached physical plan.
 #[derive(Debug)]
 pub(crate) struct CachedPlan {
+    /// The views of the query that a companion may come to serve better.
+    computed: Vec<ReferencedView>,
     view: Arc<View>,
     stream: String,
     selection: Selection,
@@ -252,12 +255,16 @@ impl Context {
         let Some(CacheHit { cached, selection, wanted }) = self.cached(query) else {
             return Ok(None);
         };
+        if cached.computed.iter().any(|it| self.has_built_companion(it.view.id)) {
+            return Ok(None);
+        }
         let streams = cached.view.definition.folds.as_slice();
         let read = self.host.read_view(&cached.view, freshness, &selection).await;
         if self.outdated(&catalog, streams).await?.is_some() {
             return Ok(None);
         }
         let read = read?;
+        self.request_companions(&cached.computed, read.groups.row_estimate());
         let (schema, batches) = match few_rows(&cached.plan, &read.groups, wanted.as_ref()) {
             Some(rows) => {
                 let schema = output::plain_schema(&cached.plan.schema());
@@ -354,7 +361,11 @@ impl Context {
             None => (query.key_of_values(), Ok(Arc::clone(physical))),
         };
         let Ok(physical) = physical else { return Cached::No };
+        let computed = pinned.named.iter().filter(|ReferencedView { view, compiled }| {
+            compiled.combines_at_read() || !view.definition.options.indexes.is_empty()
+        });
         let plan = CachedPlan {
+            computed: computed.cloned().collect(),
             view: Arc::clone(groups.view()),
             stream: groups.stream().into(),
             selection: selection.clone(),

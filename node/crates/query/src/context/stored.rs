@@ -34,6 +34,7 @@ use crate::host::Freshness;
 use crate::host::Host;
 use crate::output::{self, BatchStream};
 use crate::scan::table::visible;
+use crate::views::compile::ReferencedView;
 use crate::views::dataflow::read::table::RowsTable;
 
 /// The most ranges in a request to another node. A lookup of more keys reads all rows.
@@ -74,7 +75,7 @@ impl StoredRows {
     /// Returns the generation.
     #[must_use]
     pub fn id(&self) -> ViewId {
-        self.rows.view.id
+        self.rows.view.id.generation()
     }
 
     /// Returns the table, unless the rows are those of a view.
@@ -114,14 +115,19 @@ impl StoredRows {
     /// Returns true if the rows can change without an event.
     #[must_use]
     pub fn reads_time(&self) -> bool {
-        self.rows.plan.graph.reads_time() || self.rows.plan.graph.has_idle_after()
+        self.rows.plan.reads_time() || self.rows.plan.graph.has_idle_after()
     }
 
-    /// Returns true if a `DELETE` may have changed the rows at the same frontiers.
+    /// Returns true if a `DELETE` or a replacement may have changed the rows at the same frontiers.
     #[must_use]
     pub fn has_erasures(&self, host: &dyn Host) -> bool {
-        let Some(holds) = host.view_holds() else { return false };
-        holds.history(self.id()).is_some_and(|history| history.erasures.newest != 0)
+        // Generations get ascending ids, so an input that is newer has replaced another.
+        let below = self.rows.plan.layers.below.iter().map(|below| below.view.id.generation());
+        let holds = host.view_holds();
+        below.chain([self.id()]).any(|id| {
+            let history = holds.as_ref().and_then(|holds| holds.history(id));
+            self.id() < id || history.is_some_and(|history| history.erasures.newest != 0)
+        })
     }
 
     /// Returns the columns of each order in which the rows are stored.
@@ -169,11 +175,14 @@ impl ReadStored for Context {
     fn stored(&self, name: &str) -> Result<Option<StoredRows>, SqlError> {
         let (streams, views) = self.host.catalogs();
         let view = views.get(name).map(|entry| &entry.current);
-        if let Some(view) = view.filter(|view| view.definition.options.dataflow) {
-            let compiled = self.compiler.compiled(view, &streams, &views)?;
+        if let Some(view) = view {
+            let Some(ReferencedView { view, compiled }) = self.with_rows(view, &streams, &views)?
+            else {
+                return Ok(None);
+            };
             let (schema, key) =
                 (nullable(compiled.schema.fields()), (0..compiled.schema.fields().len()).collect());
-            let rows = compiled.dataflow.clone().map(|plan| RowsTable::new(Arc::clone(view), plan));
+            let rows = compiled.dataflow.clone().map(|plan| RowsTable::new(view, plan));
             return Ok(rows.map(|rows| StoredRows { schema, key, rows }));
         }
         let Some(table) = streams.get(name).filter(|it| it.definition.schema.is_table()) else {
@@ -214,9 +223,9 @@ impl ReadStored for Context {
                     relay::subscribe(&shards, self.dataflows()?, floor, &ranges, key).await?;
                 return Ok(Followed { snapshot, frontiers, updates });
             }
-            let (state, progress) = self.maintainer().lock(view, plan).await?;
-            let pins = self.maintainer().pin_beyond(plan, &progress, &acknowledged).await?;
-            let mut state = self.maintainer().advance(view, plan, state, &pins).await?;
+            let locked = self.maintainer().lock(view, plan).await?;
+            let mut state =
+                self.maintainer().advance_beyond(view, plan, locked, &acknowledged).await?;
             let (order, ranges) = ranges_with(plan, key, |order| {
                 let progress = state.progress.as_ref();
                 let is_complete = |index| progress.is_some_and(|known| known.is_complete(index));

@@ -17,9 +17,9 @@ use crate::context::Context;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
 use crate::transaction::overlay;
-use crate::views::compile::CompiledView;
+use crate::views::compile::{CompiledView, ReferencedView};
 use crate::views::dataflow::read::table::RowsTable;
-use crate::views::expand::{self, ReferencedView};
+use crate::views::expand;
 use crate::views::fold::groups::GroupsTable;
 
 impl Context {
@@ -30,6 +30,7 @@ impl Context {
         name: &str,
         catalog: &StreamCatalog,
         views: &ViewCatalog,
+        reads_companions: bool,
         named: &mut Vec<ReferencedView>,
         streams: &mut BTreeSet<String>,
     ) -> Result<(), SqlError> {
@@ -39,14 +40,15 @@ impl Context {
         if named.iter().any(|known| known.view.definition.name == name) {
             return Ok(());
         }
-        let view = Arc::clone(&entry.current);
-        let compiled = self.compiler.compiled(&view, catalog, views)?;
+        let own = self.compiler.referenced(&entry.current, catalog, views)?;
+        let companion = reads_companions.then(|| self.built_companion(&own, catalog, views));
+        let ReferencedView { view, compiled } = companion.flatten().unwrap_or(own);
         let sources = compiled.dataflow.iter().flat_map(|dataflow| &dataflow.streams);
         streams.extend(sources.map(|stream| stream.definition.name.clone()));
-        // A dataflow contains the views that it reads.
+        // A dataflow brings the views that it reads along.
         for below in compiled.reads.iter().filter(|_| compiled.dataflow.is_none()) {
             if views.contains_key(below) {
-                self.name_view(below, catalog, views, named, streams)?;
+                self.name_view(below, catalog, views, reads_companions, named, streams)?;
             } else if compiled.maintained.is_none() {
                 streams.insert(below.clone());
             }

@@ -17,6 +17,14 @@ use super::Engine;
 use crate::host::FragmentOutput;
 
 impl Engine {
+    /// Returns the companions that this node maintains for a generation, each with whether it needs
+    /// them even if nothing reads them. `is_large` says whether the view reads at least
+    /// [`crate::COMPANION_ROWS_MIN`] groups or rows.
+    #[must_use]
+    pub fn companions(&self, view: &Arc<View>, is_large: bool) -> Vec<(Arc<View>, bool)> {
+        self.inner.maintained_companions(view, is_large)
+    }
+
     /// Takes the next step in the compaction of those partitions of a table that this node owns.
     ///
     /// # Errors

@@ -14,6 +14,7 @@ use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
+use alluvium_dataflow::seeding::FoldState;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::view::ViewChange;
 use alluvium_views::fold::Groups;
@@ -173,6 +174,16 @@ pub trait ViewHost: Send + Sync {
         let parts = self.audit_view(view).await?;
         let starts = Frontier(parts.iter().map(|part| (part.partition, part.start)).collect());
         Ok(ViewHistory { starts, carries_over: false })
+    }
+
+    /// Returns the last checkpoint of one partition of a fold, from any replica.
+    async fn fold_state(
+        &self,
+        view: &View,
+        partition: PartitionNumber,
+    ) -> Result<FoldState, HostError> {
+        let _ = (view, partition);
+        Err(without_views())
     }
 
     /// Returns the unmerged state of a view in each partition, for comparison with the log.

@@ -3,6 +3,8 @@
 //! An index belongs to the definition of its table or view. Each node builds it from its own copy
 //! of the rows, in the background.
 
+use std::time::Duration;
+
 use alluvium_core::index::{INDEXES_MAX, IndexChange, IndexColumn, IndexDefinition};
 use alluvium_core::meta::split_table_name;
 use alluvium_core::view::{View, ViewDefinition};
@@ -22,6 +24,9 @@ use crate::statements::view;
 /// The most rows for whose index `CREATE INDEX` waits. More could take until the statement times
 /// out, and it would then fail although the index exists.
 const AWAITED_ROWS_MAX: i64 = 100_000;
+
+/// The longest wait of `CREATE INDEX` for rows that were not stored so far.
+const COMPANION_WAIT_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) async fn create_index(
     context: &Context,
@@ -57,7 +62,7 @@ pub(crate) async fn create_index(
                 "a view with shards has no indexes; give its query the ORDER BY that reads need",
             ));
         }
-        (_, Some(view)) if !view.definition.options.dataflow => {
+        (_, Some(view)) if !context.can_store_rows(view) => {
             done.notices = index_as_dataflow(context, view, index).await?;
         }
         // Tools such as pandas create an index with every table, and it could change no result.
@@ -77,10 +82,21 @@ pub(crate) async fn create_index(
 async fn wait_for_indexes(context: &Context, table: &str) -> Option<String> {
     let (streams, views) = context.host.catalogs();
     let view = match views.get(table) {
-        Some(entry) => View::clone(&entry.current),
+        Some(entry) => {
+            View::clone(&context.with_rows(&entry.current, &streams, &views).ok()??.view)
+        }
         None => View::of_table(streams.get(table)?),
     };
     let dataflows = context.host.dataflows()?;
+    let notice =
+        format!("the index on \"{table}\" is built in the background; queries scan until then");
+    if view.id.companion().is_some() {
+        let maintainer = context.maintainer();
+        let built = tokio::time::timeout(COMPANION_WAIT_MAX, maintainer.catch_up(&view, 0));
+        if !matches!(built.await, Ok(Ok(()))) {
+            return Some(notice);
+        }
+    }
     loop {
         // A copy that is itself being built stays locked for any time.
         let (_, status) = dataflows.statuses(view.id).pop()?;
@@ -96,7 +112,7 @@ async fn wait_for_indexes(context: &Context, table: &str) -> Option<String> {
             return None;
         }
     }
-    Some(format!("the index on \"{table}\" is built in the background; queries scan until then"))
+    Some(notice)
 }
 
 fn check_index_columns(

@@ -33,6 +33,7 @@ use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
+use alluvium_dataflow::seeding::FoldState;
 use alluvium_formats::layout::Layout;
 use alluvium_formats::{columns, rows};
 use alluvium_views::dataflow::Mutant;
@@ -604,6 +605,14 @@ impl ViewHost for MemHost {
             });
         }
         Ok(read)
+    }
+
+    async fn fold_state(
+        &self,
+        view: &View,
+        partition: PartitionNumber,
+    ) -> Result<FoldState, HostError> {
+        self.lock().with_view(view, None, |view| view.fold_state(partition))
     }
 
     async fn audit_view(&self, view: &View) -> Result<Vec<ViewPartition>, HostError> {

@@ -9,8 +9,10 @@ use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition, ViewEntry};
+use alluvium_dataflow::seeding::FoldState;
 use alluvium_formats::columns;
 use alluvium_formats::layout::Layout;
+use alluvium_views::dataflow::SeedChunk;
 use alluvium_views::fold::{
     Checkpoint, FoldError, KeyRange, Keys, Limits, Merge, Quarantined, Selection, StoredError,
     StoredGroups, ViewState, Visit, group_hash,
@@ -479,6 +481,18 @@ impl Streams {
 pub(super) struct ViewAt<'a>(&'a mut MemView);
 
 impl ViewAt<'_> {
+    pub(super) fn fold_state(&self, partition: PartitionNumber) -> Result<FoldState, HostError> {
+        let (_, foldings) = self.0.folding.as_ref().ok_or_else(|| unavailable("it is no fold"))?;
+        let Folding { state, stored, row, .. } = &foldings[partition.0 as usize];
+        let chunk = SeedChunk {
+            groups: stored.groups.clone().into_iter().collect(),
+            values: stored.values.iter().cloned().collect(),
+            row: row.clone(),
+        };
+        let chunks = Box::pin(futures::stream::iter([Ok(chunk)]));
+        Ok(FoldState { start: state.progress().start, chunks })
+    }
+
     pub(super) fn read(&self, selection: &Selection) -> Result<ViewRead, HostError> {
         match self.0.parked() {
             Some(error) => Err(error),

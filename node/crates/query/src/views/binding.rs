@@ -95,7 +95,10 @@ impl Resolver<'_> {
                 format!("view {}", list(self.views.get(name).map(|entry| entry.current.id.0)))
             }
             // A table function, or the working table of a recursive query.
-            Some(PlaceholderKind::Groups) | None => String::new(),
+            Some(
+                PlaceholderKind::Groups | PlaceholderKind::Input(_) | PlaceholderKind::Fold(_),
+            )
+            | None => String::new(),
         };
         let rows = hash(&format!("scan {} of {table}", self.scans));
         let column_id = |name: &str| {

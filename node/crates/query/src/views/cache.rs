@@ -30,8 +30,8 @@ struct Entry<T> {
 /// The tables that a view reads, directly or through other views.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Inputs {
-    /// The current generation of each view.
-    views: BTreeSet<ViewId>,
+    /// The current generation of each view. A dataflow that reads its changes has its plan.
+    views: BTreeMap<ViewId, Arc<View>>,
     /// The schema version of each stream.
     streams: BTreeMap<StreamId, u32>,
 }
@@ -86,7 +86,7 @@ fn inputs(view: &View, streams: &StreamCatalog, views: &ViewCatalog) -> Inputs {
         if let Some(stream) = streams.get(name) {
             inputs.streams.insert(stream.id, stream.definition.schema.version());
         } else if let Some(entry) = views.get(name)
-            && inputs.views.insert(entry.current.id)
+            && inputs.views.insert(entry.current.id, Arc::clone(&entry.current)).is_none()
         {
             left.extend(&entry.current.definition.reads);
         }

@@ -1,11 +1,15 @@
 //! Compiles a view's query into an incrementally maintained part and a plan that runs at read time.
 
+mod layers;
+mod ranking;
+
 use std::fmt::Debug;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use alluvium_core::ids::StreamId;
+use alluvium_core::meta::layers::is_layered;
 use alluvium_core::stream::StreamCatalog;
-use alluvium_core::view::{Dialect, View, ViewCatalog, ViewDefinition};
+use alluvium_core::view::{Companion, Dialect, View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dialect::original::duplicate_aggregates::DuplicateAggregates;
 use alluvium_dialect::original::hidden_columns;
@@ -64,6 +68,13 @@ trait Compile: Send + Sync + Debug {
         former: &CompiledView,
         predecessor: &Predecessor<'_>,
     ) -> Result<Option<HeirPlan>, SqlError>;
+    fn companion(
+        &self,
+        of: &ReferencedView,
+        kind: Companion,
+        task: &Task<'_>,
+    ) -> Result<ReferencedView, SqlError>;
+    fn cheap_companion(&self, of: &ReferencedView, task: &Task<'_>) -> Option<ReferencedView>;
     fn with_empty_cache(&self) -> Arc<dyn Compile>;
     fn base(&self) -> &SessionState;
 }
@@ -81,6 +92,13 @@ struct Task<'a> {
     below: &'a StreamCatalog,
     views: &'a ViewCatalog,
     depth: usize,
+}
+
+impl<'a> Task<'a> {
+    fn of(view: &'a View, catalog: &'a StreamCatalog, views: &'a ViewCatalog) -> Task<'a> {
+        let definition = &view.definition;
+        Task { definition, generation: Some(view), catalog, below: catalog, views, depth: 0 }
+    }
 }
 
 #[derive(Debug)]
@@ -109,6 +127,15 @@ pub struct CompiledView {
     /// True if the view follows the original dialect where PostgreSQL's may give another result.
     pub(crate) is_outdated: bool,
     pub(crate) plan: Arc<dyn Plan>,
+    /// Each kind of companion, once it was asked for.
+    companions: [OnceLock<Result<ReferencedView, SqlError>>; 2],
+}
+
+/// A generation or its companion, and what that compiles to.
+#[derive(Clone, Debug)]
+pub(crate) struct ReferencedView {
+    pub(crate) view: Arc<View>,
+    pub(crate) compiled: Arc<CompiledView>,
 }
 
 impl CompiledView {
@@ -125,7 +152,8 @@ pub(crate) trait Plan: Send + Sync + Debug {
     fn logical(&self) -> &LogicalPlan;
     /// Returns the row-wise form of the plan, if each output row depends on a single group.
     fn rows(&self) -> Option<&RowWise>;
-    /// Returns the maintained part as it appears in the query.
+    /// Returns the maintained part as it appears in the query. That of a dataflow which reads the
+    /// changes of views scans those.
     fn part(&self) -> Option<&LogicalPlan>;
     /// Returns the whole query over placeholders of streams and views.
     fn query(&self) -> &LogicalPlan;
@@ -205,15 +233,41 @@ impl ViewCompiler {
         catalog: &StreamCatalog,
         views: &ViewCatalog,
     ) -> Result<Arc<CompiledView>, SqlError> {
-        let task = Task {
-            definition: &view.definition,
-            generation: Some(view),
-            catalog,
-            below: catalog,
-            views,
-            depth: 0,
-        };
-        self.inner.cached(view, &task)
+        self.inner.cached(view, &Task::of(view, catalog, views))
+    }
+
+    /// Like [`ViewCompiler::compiled`], and keeps the view with the result.
+    pub(crate) fn referenced(
+        &self,
+        view: &Arc<View>,
+        catalog: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Result<ReferencedView, SqlError> {
+        Ok(ReferencedView {
+            view: Arc::clone(view),
+            compiled: self.compiled(view, catalog, views)?,
+        })
+    }
+
+    /// Returns a companion of a view that was compiled against these catalogs.
+    pub(crate) fn companion(
+        &self,
+        of: &ReferencedView,
+        kind: Companion,
+        catalog: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Result<ReferencedView, SqlError> {
+        self.inner.companion(of, kind, &Task::of(&of.view, catalog, views))
+    }
+
+    /// Returns the companion of a view whose cost for one change is bounded, if there is one.
+    pub(crate) fn cheap_companion(
+        &self,
+        of: &ReferencedView,
+        catalog: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Option<ReferencedView> {
+        self.inner.cheap_companion(of, &Task::of(&of.view, catalog, views))
     }
 
     /// Plans a dataflow so that it keeps the state of a predecessor that compiles to `former`.
@@ -281,6 +335,19 @@ impl Compile for Base {
         let options = &task.definition.options;
         let planner = Planner { state: &state, query: &query, views: &views, options };
         Ok(planner.inherit(&former_query, predecessor))
+    }
+
+    fn companion(
+        &self,
+        of: &ReferencedView,
+        kind: Companion,
+        task: &Task<'_>,
+    ) -> Result<ReferencedView, SqlError> {
+        self.companion_of(of, kind, task)
+    }
+
+    fn cheap_companion(&self, of: &ReferencedView, task: &Task<'_>) -> Option<ReferencedView> {
+        self.cheap_companion_of(of, task)
     }
 
     fn with_empty_cache(&self) -> Arc<dyn Compile> {
@@ -371,23 +438,32 @@ impl Base {
         task: &Task<'_>,
     ) -> Result<CompiledView, SqlError> {
         validation::dataflow_options(task.definition)?;
-        let (whole, views) = self.inlined(query, task)?;
+        let definition = ViewDefinition { reads: reads.clone(), ..task.definition.clone() };
+        let is_layered = is_layered(&definition, task.catalog, task.views);
+        let (whole, views) = if is_layered {
+            (self.over_inputs(query.clone(), task)?, ViewsRead::default())
+        } else {
+            self.inlined(query, task)?
+        };
         validation::deterministic(&whole, &task.definition.dialect)?;
         validation::ordered_limits(&whole, false)?;
         validation::ordered_windows(&whole, false)?;
-        // A stored plan calls the functions of PostgreSQL's dialect.
-        let generation = task.generation.filter(|_| task.definition.dialect != Dialect::Original);
+        // A stored plan calls the functions of PostgreSQL's dialect. A layered view needs none.
+        let generation =
+            task.generation.filter(|_| !is_layered && task.definition.dialect != Dialect::Original);
         let options = &task.definition.options;
         let planner = Planner { state, query: &whole, views: &views, options };
         let (dataflow, plan_to_store) = planner.plan(generation).map_err(or_plain_view)?;
         let plan = stored_scan(query.schema(), dataflow.graph.output.schema(), &dataflow.order)?;
-        let (part, query) = (Some(query.clone()), query.clone());
+        let part = Some(if is_layered { whole.clone() } else { query.clone() });
+        let query = query.clone();
         Ok(CompiledView {
             maintained: None,
             schema: output::plain_schema(&arrow_schema(plan.schema())),
             reads,
             explanation: explain::dataflow(&dataflow),
             is_outdated: false,
+            companions: Default::default(),
             plan: Arc::new(ReadPlan { plan, rows: None, part, query }),
             dataflow: Some(Arc::new(dataflow)),
             plan_to_store,
@@ -547,6 +623,7 @@ impl Base {
             reads,
             explanation,
             is_outdated: false,
+            companions: Default::default(),
             plan: Arc::new(ReadPlan { plan, rows, part: Some(part.clone()), query }),
         })
     }
@@ -577,6 +654,7 @@ fn at_read(plan: LogicalPlan, reads: Vec<String>) -> CompiledView {
         dataflow: None,
         plan_to_store: None,
         is_outdated: false,
+        companions: Default::default(),
         plan: Arc::new(ReadPlan { query: plan.clone(), plan, rows: None, part: None }),
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::PlanTree;
 use arrow::datatypes::SchemaRef;
@@ -13,15 +12,7 @@ use datafusion::datasource::provider_as_source;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, TableScan};
 
-use crate::views::compile::CompiledView;
 use crate::views::placeholder::{PlaceholderKind, stands_for};
-
-/// A view that a statement references, directly or through another view.
-#[derive(Clone, Debug)]
-pub(crate) struct ReferencedView {
-    pub(crate) view: Arc<View>,
-    pub(crate) compiled: Arc<CompiledView>,
-}
 
 /// Returns the table for a stream, given its name and the required schema.
 pub(crate) type FindStream<'a> =
@@ -29,7 +20,7 @@ pub(crate) type FindStream<'a> =
 
 /// The tables of one statement.
 pub(crate) struct Tables<'a> {
-    /// Resolves a stream, with or without its hidden columns.
+    /// Resolves a stream, with or without its hidden columns, or the input of a dataflow.
     pub(crate) stream: &'a FindStream<'a>,
     /// The plans of the views that are already expanded, which include this view's sources.
     pub(crate) plans: &'a BTreeMap<String, LogicalPlan>,
@@ -68,7 +59,8 @@ fn put_in(
             return LogicalPlanBuilder::from(plan).alias(scan.table_name.clone())?.build();
         }
         PlaceholderKind::Stream(stream) => (tables.stream)(&stream.definition.name, schema)?,
-        PlaceholderKind::Groups => {
+        PlaceholderKind::Input(input) => (tables.stream)(&input.view.definition.name, schema)?,
+        PlaceholderKind::Groups | PlaceholderKind::Fold(_) => {
             tables.stored.clone().ok_or_else(|| SqlError::internal("a view stores nothing"))?
         }
     };

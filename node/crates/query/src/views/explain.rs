@@ -182,7 +182,9 @@ fn operator(plan: &LogicalPlan) -> Option<(String, String)> {
                     format!("events of {}", stream.definition.name),
                     "nothing is maintained: all events are read".into(),
                 )),
-                PlaceholderKind::Groups => None,
+                PlaceholderKind::Groups | PlaceholderKind::Input(_) | PlaceholderKind::Fold(_) => {
+                    None
+                }
             };
         }
         LogicalPlan::Window(_) => "one group may change the rank of all others",

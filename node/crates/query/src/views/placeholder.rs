@@ -7,12 +7,16 @@
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
+use alluvium_dataflow::plan::Upstream;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
 use alluvium_views::dataflow::SortKey;
+use alluvium_views::plan::Maintained;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
-use datafusion::common::{Column, DFSchema};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{Column, DFSchema, TableReference};
 use datafusion::datasource::{TableType, provider_as_source, source_as_provider};
 use datafusion::error::Result;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, TableScan};
@@ -30,6 +34,10 @@ pub(crate) enum PlaceholderKind {
     View(String),
     /// What this view stores: the groups of its fold, or the result of its dataflow.
     Groups,
+    /// The changes of another view, in the plan of a dataflow.
+    Input(Upstream),
+    /// The changes of this view's fold, in the plan of its companion.
+    Fold(Arc<Maintained>),
 }
 
 /// A table that has a schema but cannot be scanned.
@@ -78,7 +86,10 @@ pub(crate) fn stands_for(scan: &TableScan) -> Option<(PlaceholderKind, SchemaRef
 pub(crate) fn stream_of(scan: &TableScan) -> Option<Arc<Stream>> {
     match stands_for(scan)?.0 {
         PlaceholderKind::Stream(stream) => Some(stream),
-        PlaceholderKind::View(_) | PlaceholderKind::Groups => None,
+        PlaceholderKind::View(_)
+        | PlaceholderKind::Groups
+        | PlaceholderKind::Input(_)
+        | PlaceholderKind::Fold(_) => None,
     }
 }
 
@@ -110,4 +121,23 @@ pub(super) fn stored_scan(
         columns.push(column.alias_qualified(qualifier.cloned(), field.name()));
     }
     Ok(scan.project(columns)?.build()?)
+}
+
+/// Makes the scans of what the view `name` stores stand for `kind`. They get the name of the view,
+/// because two scans that differ only in their tables count as equal.
+pub(super) fn replace_groups(
+    plan: LogicalPlan,
+    kind: &PlaceholderKind,
+    name: &str,
+) -> Result<LogicalPlan, SqlError> {
+    let replaced = plan.rewrite_all_up(|node| {
+        let LogicalPlan::TableScan(scan) = &node else { return Ok(Transformed::no(node)) };
+        let Some((PlaceholderKind::Groups, schema)) = stands_for(scan) else {
+            return Ok(Transformed::no(node));
+        };
+        let source = provider_as_source(Arc::new(Placeholder::new(kind.clone(), schema)));
+        let scan = LogicalPlanBuilder::scan(TableReference::bare(name), source, None)?;
+        Ok(Transformed::yes(scan.alias(GROUPS)?.build()?))
+    })?;
+    Ok(replaced.data)
 }

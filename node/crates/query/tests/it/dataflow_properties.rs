@@ -7,6 +7,8 @@
 //! `ALLUVIUM_CASES` sets the number of cases, and `ALLUVIUM_SEED` the seed of the first. That alone
 //! reruns one case.
 
+mod layers;
+
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
@@ -146,12 +148,7 @@ impl<'a> Case<'a> {
             let count = SOURCES.len() - usize::from(!self.column.is_ordered);
             return self.rng.pick(&SOURCES[..count]).into();
         }
-        let operators = self.operators();
-        let mut text = self.rng.pick(&operators).to_owned();
-        while let Some((start, end)) = text.find('{').zip(text.find('}')) {
-            let choice = self.rng.pick(&Vec::from_iter(text[start + 1..end].split('|'))).to_owned();
-            text.replace_range(start..=end, &choice);
-        }
+        let mut text = self.operator();
         for name in ["x", "y"] {
             if !text.contains(&format!("#{name}")) {
                 continue;
@@ -168,6 +165,17 @@ impl<'a> Case<'a> {
                 }
             }
             text = text.replace(&format!("#{name}"), &format!("{input} AS {name}"));
+        }
+        text
+    }
+
+    /// Returns a random query over `#x`, and perhaps `#y`.
+    fn operator(&mut self) -> String {
+        let operators = self.operators();
+        let mut text = self.rng.pick(&operators).to_owned();
+        while let Some((start, end)) = text.find('{').zip(text.find('}')) {
+            let choice = self.rng.pick(&Vec::from_iter(text[start + 1..end].split('|'))).to_owned();
+            text.replace_range(start..=end, &choice);
         }
         text
     }

@@ -333,7 +333,7 @@ impl Supervisor {
         wanted.extend(ended_predecessors(entries));
         wanted.extend(self.streams.catalog().values().map(|it| ViewId::of_table(it.id)));
         let stored: BTreeSet<ViewId> = places.into_iter().map(|place| place.view).collect();
-        for view in stored.difference(&wanted) {
+        for view in stored.iter().filter(|id| !wanted.contains(&id.generation())) {
             tracing::info!(%view, "removing orphaned view state");
             if let Err(error) = self.store.views().remove(*view) {
                 tracing::error!(%error, %view, "failed to remove orphaned view state");

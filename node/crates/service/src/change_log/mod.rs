@@ -1,4 +1,4 @@
-//! The [change logs](alluvium_core::change_log) of the views that have the option `history`.
+//! The [change logs](alluvium_core::change_log) of views.
 //!
 //! Every node steps its copy of a view to frontiers of its own, so no node knows what another has
 //! sent. The log gives the changes one order and one set of offsets, and Raft keeps it.
@@ -9,9 +9,11 @@
 //! | `writer`, `appender` | appends the changes of this node's copy, and snapshots |
 //! | `trimming` | deletes the records that the history no longer needs |
 //! | `tail`, `subscriber` | follows a log for a subscriber or a sink |
+//! | `implicit` | gives a log to a view that has a subscriber, but not the option `history` |
 //! | [`topic`] | presents a log to Kafka's consumers |
 
 mod appender;
+mod implicit;
 mod subscriber;
 mod tail;
 pub mod topic;
@@ -31,6 +33,7 @@ use alluvium_query::{Engine, SqlError, StoredRows};
 use crate::node::Node;
 
 pub use self::subscriber::subscribe_to_view;
+pub(crate) use self::subscriber::subscribe_with_log;
 
 /// The only partition of a log.
 const PARTITION: PartitionNumber = PartitionNumber(0);
@@ -44,10 +47,10 @@ struct LoggedView {
     deletions: Deletions,
 }
 
-/// Returns the change log of the view with this name, if it has one.
+/// Returns the change log of the view with this name, if it has the option `history`.
 #[must_use]
 pub fn log_of(node: &Node, view: &str) -> Option<ChangeLog> {
-    node.views.catalog().get(view)?.current.definition.options.change_log
+    node.views.catalog().get(view)?.current.definition.options.declared_log()
 }
 
 /// Returns the view whose change log is the stream with this name.

@@ -11,25 +11,27 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::ViewId;
 use alluvium_core::stream::Frontier;
+use alluvium_core::view::ChangeLog;
 use alluvium_dataflow::maintainer::ends;
-use alluvium_dataflow::request::includes;
+use alluvium_dataflow::request::{Frontiers, includes};
 use alluvium_dataflow::routing::Key;
 use alluvium_query::change_records::{EncodedRows, Step};
 use alluvium_query::host::Freshness;
-use alluvium_query::{ErrorKind, Literal, PinnedLog, RowFilter, SqlError};
+use alluvium_query::{ErrorKind, Followed, Literal, PinnedLog, RowFilter, SqlError};
 use alluvium_runtime::ingest::streams::ServedStream;
 use futures::future::ready;
 use futures::{FutureExt, StreamExt, TryStreamExt};
 
 use super::tail::{Item, Position, Tail};
-use super::{LoggedView, PARTITION, engine, log_of};
+use super::{LoggedView, PARTITION, engine, implicit};
 use crate::node::Node;
+use crate::view::changes::UPSERT;
 use crate::view::replays::Turn;
 use crate::view::row_sender::{End, RowSender, until_end};
 use crate::view::shared_feeds::{KeyedReader, Next, Publisher, Source};
 use crate::view::{
-    Begin, Parts, Subscribe, ViewAccessError, optional_condition, subscribe_filtered,
-    under_policies,
+    Begin, Parts, Subscribe, ViewAccessError, optional_condition, stored_changes,
+    subscribe_filtered, under_policies,
 };
 
 /// The longest wait of a new subscriber for the log to have all acknowledged events, and the
@@ -37,6 +39,9 @@ use crate::view::{
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// The same for an implicit log. The subscriber then follows this node's copy, and cannot resume.
+const IMPLICIT_CATCH_UP_MAX: Duration = Duration::from_secs(10);
 
 /// The time for which a subscription outlasts a log or a cluster without a leader.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
@@ -64,8 +69,21 @@ pub async fn subscribe_to_view(
     filter: Option<Arc<RowFilter>>,
     parts: Parts,
 ) {
+    let log = Box::pin(implicit::ensure(node, &request.view)).await;
+    subscribe_with_log(node, log, request, parameters, filter, parts).await;
+}
+
+/// Like [`subscribe_to_view`], from this log or from none.
+pub(crate) async fn subscribe_with_log(
+    node: &Arc<Node>,
+    log: Option<ChangeLog>,
+    request: &Subscribe,
+    parameters: &[Literal],
+    filter: Option<Arc<RowFilter>>,
+    parts: Parts,
+) {
     let reader = node.view_reader.as_ref();
-    let Some(log) = log_of(node, &request.view) else {
+    let Some(log) = log else {
         return Box::pin(subscribe_filtered(reader, request, parameters, filter, parts)).await;
     };
     let parts = &parts;
@@ -82,23 +100,37 @@ pub async fn subscribe_to_view(
 
 impl Subscription<'_> {
     async fn run(mut self, from: &Begin) -> Result<Infallible, End> {
-        let Start { log, records, step } = match from {
+        let is_implicit = self.view.log.is_implicit();
+        let found = match from {
             Begin::Now | Begin::Snapshot => self.find_present().await?,
-            Begin::Frontier { frontier, view, .. } => self.find_earlier(frontier, *view).await?,
+            Begin::Frontier { frontier, view, .. }
+                if is_implicit && !view.is_some_and(implicit::is_position) =>
+            {
+                self.find_present().await?.filter(|it| self.is_unchanged(&it.step, frontier, *view))
+            }
+            Begin::Frontier { frontier, view, .. } => {
+                Some(self.find_earlier(frontier, *view).await?)
+            }
+        };
+        let Some(Start { log, records, step }) = found else {
+            let unlogged =
+                stored_changes::Subscription { engine: &engine(self.node), sender: self.sender };
+            return Box::pin(unlogged.run(from)).await;
         };
         let start = Position::of(&step);
         self.sender.set_generation(start.epoch);
         self.sender.send_schema().await?;
         if *from == Begin::Snapshot {
-            self.add_snapshot(records, step).await?;
-            self.finish(start).await?;
+            let inputs = step.mark.inputs.clone();
+            Box::pin(self.add_snapshot(records, step)).await?;
+            self.finish(start, &inputs).await?;
         } else {
             drop(records);
         }
 
         // The position is `None` inside a step.
         let mut position = Some(start);
-        let mut tail = Tail::new(self.node, &log, &self.view.codec, start.offset);
+        let mut tail = Tail::new(self.node, &log, self.view, start.offset);
         let mut available = Stopwatch::start();
         let mut feed = None;
         loop {
@@ -137,16 +169,22 @@ impl Subscription<'_> {
         }
     }
 
-    /// Waits for a step that includes all acknowledged events.
-    async fn find_present(&self) -> Result<Start, End> {
+    /// Waits for a step that includes all acknowledged events. Returns `None` if an implicit log lags.
+    async fn find_present(&self) -> Result<Option<Start>, End> {
+        let is_implicit = self.view.log.is_implicit();
         let engine = engine(self.node);
         let stream = self.view.log.stream_name();
         let mut floor = None;
         let waited = Stopwatch::start();
         while waited.elapsed() < CATCH_UP_MAX {
+            if is_implicit && IMPLICIT_CATCH_UP_MAX < waited.elapsed() {
+                return Ok(None);
+            }
             // The view may get another generation meanwhile, which can read other streams.
             let view = self.view.present(self.node)?;
-            if view.codec.layout() != self.view.codec.layout() {
+            if view.codec.layout() != self.view.codec.layout()
+                || is_implicit && view.rows.id() != self.view.rows.id()
+            {
                 return Err(self.sender.ended());
             }
             if floor.as_ref().is_none_or(|(generation, _)| *generation != view.rows.id()) {
@@ -163,7 +201,7 @@ impl Subscription<'_> {
                     && view.matches(&step.mark, step.layout)
                     && floor.as_ref().is_some_and(|(_, floor)| includes(&step.mark.inputs, floor))
                 {
-                    return Ok(Start { log, records, step });
+                    return Ok(Some(Start { log, records, step }));
                 }
             }
             tokio::time::sleep(waited.elapsed().clamp(PAUSE_MIN, PAUSE_MAX)).await;
@@ -176,27 +214,73 @@ impl Subscription<'_> {
         Err(SqlError::unavailable(reason).into())
     }
 
+    /// Returns true if a step has the rows that a subscription without a log had at a frontier.
+    fn is_unchanged(&self, step: &Step, frontier: &Frontier, generation: Option<ViewId>) -> bool {
+        step.mark.inputs.values().eq([frontier])
+            && generation.is_none_or(|generation| generation == self.view.rows.id())
+            && self.has_rows_by_frontier()
+    }
+
+    /// Returns true if the frontiers of the view's streams determine its rows.
+    fn has_rows_by_frontier(&self) -> bool {
+        let rows = &self.view.rows;
+        !rows.reads_time() && !rows.has_erasures(engine(self.node).host().as_ref())
+    }
+
     /// Finds the step whose frontier the subscriber has.
     async fn find_earlier(&self, frontier: &Frontier, epoch: Option<ViewId>) -> Result<Start, End> {
         let Some(epoch) = epoch else {
             let reason = "the frontier lacks the number after its @; pass it as it was sent".into();
             return Err(End::Failed(ViewAccessError::Invalid { reason }));
         };
-        let offset = *frontier.0.get(&PARTITION).ok_or_else(|| self.sender.forgotten())?;
         let log = self.node.appends.stream(&self.view.log.stream_name()).await;
-        let log = log.map_err(SqlError::unavailable)?;
-        let records = engine(self.node).pin_log(&log.stream, None).await?.before(offset);
-        let step = records.last_step().await?;
-        let step = step.filter(|step| Position::of(step) == Position { offset, epoch });
-        let step = step.ok_or_else(|| self.sender.forgotten())?;
-        if step.layout != self.view.codec.layout() {
-            return Err(End::Failed(ViewAccessError::Replaced { view: self.view.name.clone() }));
+        let is_implicit = self.view.log.is_implicit();
+        let replaced = || End::Failed(ViewAccessError::Replaced { view: self.view.name.clone() });
+        let log = match log {
+            // The frontier is of an earlier log, and this subscriber has just asked for a new one.
+            Err(_) if is_implicit && self.node.availability().is_ok() => {
+                return Err(replaced());
+            }
+            log => log.map_err(SqlError::unavailable)?,
+        };
+        let records = engine(self.node).pin_log(&log.stream, None).await?;
+        let offset = match is_implicit {
+            true => implicit::offset_of(epoch, records.offsets().end),
+            false => frontier.0.get(&PARTITION).copied(),
+        };
+
+        // A position that an implicit log has not trimmed, and yet lacks, is from another log.
+        let is_trimmed = offset.is_some_and(|offset| offset <= records.offsets().start);
+        let unknown =
+            || if is_implicit && !is_trimmed { replaced() } else { self.sender.forgotten() };
+        let records = records.before(offset.ok_or_else(unknown)?);
+        let step = records.last_step().await?.filter(|step| {
+            self.shown(Position::of(step), &step.mark.inputs) == (frontier.clone(), epoch)
+        });
+        let step = step.ok_or_else(unknown)?;
+        if step.layout != self.view.codec.layout()
+            || is_implicit && step.mark.generation != Some(self.view.rows.id())
+        {
+            return Err(replaced());
         }
         Ok(Start { log, records, step })
     }
 
     /// Adds the rows at a step. Those of other keys are left out before the log is added up.
     async fn add_snapshot(&mut self, records: PinnedLog, step: Step) -> Result<(), End> {
+        // This node's copy has the rows in order and by key, if it stands at the same step.
+        if self.has_rows_by_frontier() && step.mark.generation == Some(self.view.rows.id()) {
+            let Followed { mut snapshot, frontiers, updates } =
+                engine(self.node).follow_key(&self.view.rows, self.key.as_ref()).await?;
+            drop(updates);
+            if frontiers == step.mark.inputs && self.has_rows_by_frontier() {
+                while let Some(rows) = snapshot.try_next().await? {
+                    self.sender.add(UPSERT, &rows).await?;
+                }
+                return Ok(());
+            }
+        }
+
         let turn = Turn::take().await;
         let records = records.before(step.end);
         let mut terms = records.terms(step).await?;
@@ -216,18 +300,18 @@ impl Subscription<'_> {
     /// Sends the items of one read. Its steps share a frontier, so that a sink which is behind
     /// needs few transactions.
     async fn send(&mut self, items: Vec<Item>, position: &mut Option<Position>) -> Result<(), End> {
-        let last = items.iter().rposition(|item| matches!(item, Item::StepEnd(_)));
+        let last = items.iter().rposition(|item| matches!(item, Item::StepEnd(..)));
         for (index, item) in items.into_iter().enumerate() {
             match item {
                 Item::Changes(changes) => {
                     *position = None;
                     self.sender.add_changes(&changes).await?;
                 }
-                Item::StepEnd(end) if Some(index) == last => {
+                Item::StepEnd(end, inputs) if Some(index) == last => {
                     *position = Some(end);
-                    self.finish(end).await?;
+                    self.finish(end, &inputs).await?;
                 }
-                Item::StepEnd(_) => {}
+                Item::StepEnd(..) => {}
                 Item::Trimmed => return Err(self.sender.forgotten()),
                 Item::Ended => return Err(self.sender.ended()),
             }
@@ -240,7 +324,7 @@ impl Subscription<'_> {
         let schema = Arc::clone(&self.view.rows.schema);
         let source = Source { stream: log.stream.id, view: None, schema };
         let start = |publisher, _| {
-            let tail = Tail::new(self.node, log, &self.view.codec, position.offset);
+            let tail = Tail::new(self.node, log, self.view, position.offset);
             publish(Arc::clone(self.node), tail, position, publisher).boxed()
         };
         let present = ready(Some(position.frontier())).boxed();
@@ -263,7 +347,7 @@ impl Subscription<'_> {
                     position.epoch = reader.epoch_at(position.offset).unwrap_or(position.epoch);
                     // A frontier without rows would reveal that a hidden row has the key.
                     if parts.is_empty() || self.sender.has_rows() {
-                        self.finish(*position).await?;
+                        self.finish(*position, &reader.frontiers).await?;
                     }
                 }
                 Next::Behind => break,
@@ -273,9 +357,21 @@ impl Subscription<'_> {
         Ok(())
     }
 
-    async fn finish(&mut self, position: Position) -> Result<(), End> {
-        self.sender.set_generation(position.epoch);
-        self.sender.finish(&self.view.name, position.frontier()).await
+    /// Returns the frontier of a step as the subscriber gets it, and the number after its `@`.
+    fn shown(&self, position: Position, inputs: &Frontiers) -> (Frontier, ViewId) {
+        if !self.view.log.is_implicit() {
+            return (position.frontier(), position.epoch);
+        }
+        let frontier = inputs.get(&self.view.rows.streams()[0].id).cloned().unwrap_or_default();
+        (frontier, implicit::number_of(position))
+    }
+
+    async fn finish(&mut self, position: Position, inputs: &Frontiers) -> Result<(), End> {
+        let (frontier, number) = self.shown(position, inputs);
+        let LoggedView { name, log, rows, .. } = self.view;
+        self.sender.set_generation(number);
+        let name = if log.is_implicit() { &rows.streams()[0].definition.name } else { name };
+        self.sender.finish(name, frontier).await
     }
 }
 
@@ -296,11 +392,11 @@ async fn publish(node: Arc<Node>, mut tail: Tail, mut last: Position, publisher:
                     let inside = Position { offset: last.offset.advance(1), ..last };
                     publisher.publish_part(changes, inside.frontier());
                 }
-                Item::StepEnd(end) => {
+                Item::StepEnd(end, inputs) => {
                     if end.epoch != last.epoch {
                         publisher.begin_epoch(end.offset, end.epoch);
                     }
-                    publisher.publish(Vec::new(), &end.frontier());
+                    publisher.publish_with(Vec::new(), &end.frontier(), inputs);
                     last = end;
                 }
                 Item::Trimmed | Item::Ended => return,

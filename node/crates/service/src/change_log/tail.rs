@@ -6,6 +6,7 @@ use std::time::Duration;
 use alluvium_core::ids::{Offset, ViewId};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Frontier;
+use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::routing::Key;
 use alluvium_query::change_records::{Records, RowCodec, Step};
 use alluvium_query::{ErrorKind, SqlError};
@@ -13,7 +14,7 @@ use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_views::dataflow::Changes;
 use arrow::compute::filter_record_batch;
 
-use super::PARTITION;
+use super::{LoggedView, PARTITION};
 use crate::client::ClientContext;
 use crate::node::Node;
 use crate::subscription::reader::{PartitionReader, Read};
@@ -25,6 +26,8 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Tail {
     reader: PartitionReader,
     codec: Arc<RowCodec>,
+    /// The generation with which the subscriptions to an implicit log end.
+    generation: Option<ViewId>,
     /// The offset of the next record.
     pub next: Offset,
 }
@@ -40,7 +43,8 @@ pub(super) struct Position {
 pub(super) enum Item {
     /// Changes in which no removal follows an insertion.
     Changes(Changes),
-    StepEnd(Position),
+    /// The end of a step, and the frontiers of the view's streams there.
+    StepEnd(Position, Frontiers),
     /// The log has lost the next record.
     Trimmed,
     /// The log is gone, or has begun again.
@@ -58,15 +62,11 @@ impl Position {
 }
 
 impl Tail {
-    pub fn new(
-        node: &Arc<Node>,
-        log: &Arc<ServedStream>,
-        codec: &Arc<RowCodec>,
-        next: Offset,
-    ) -> Tail {
+    pub fn new(node: &Arc<Node>, log: &Arc<ServedStream>, view: &LoggedView, next: Offset) -> Tail {
         let by = ClientContext::new(Caller::Unrestricted, None);
         let reader = PartitionReader::new(node, &by, log, PARTITION);
-        Tail { reader, codec: Arc::clone(codec), next }
+        let generation = view.log.is_implicit().then(|| view.rows.id());
+        Tail { reader, codec: Arc::clone(&view.codec), generation, next }
     }
 
     /// Returns the items of the next records, or `None` at the end of the log.
@@ -104,7 +104,7 @@ impl Tail {
                     let rows = filter_record_batch(&changes.rows, &has_key)?;
                     *changes = Changes { rows, weights: weights.collect() };
                 }
-                Item::StepEnd(end) => {
+                Item::StepEnd(end, _) => {
                     count = index + 1;
                     self.next = end.offset;
                 }
@@ -120,6 +120,10 @@ impl Tail {
         drop(tokio::time::timeout(WAIT_MAX, self.reader.changed()).await);
     }
 
+    fn continues_in(&self, step: &Step) -> bool {
+        step.mark.generation.is_some_and(|found| self.generation.is_none_or(|own| own == found))
+    }
+
     fn items(&self, records: &Records) -> Result<Vec<Item>, SqlError> {
         let mut items = Vec::new();
         let live = records.indexes().filter(|&it| records.is_mark(it) || records.is_change(it));
@@ -133,13 +137,16 @@ impl Tail {
         for run in live.chunk_by(continues) {
             let step = records.is_mark(run[0]).then(|| records.step(run[0])).transpose()?;
             if run.iter().any(|&index| records.layouts.value(index) != self.codec.layout())
-                || step.as_ref().is_some_and(|step| step.mark.generation.is_none())
+                || step.as_ref().is_some_and(|step| !self.continues_in(step))
             {
+                // The changes since the last step lead to a generation that is not followed.
+                let last = items.iter().rposition(|item| matches!(item, Item::StepEnd(..)));
+                items.truncate(last.map_or(0, |last| last + 1));
                 items.push(Item::Ended);
                 break;
             }
             items.push(match step {
-                Some(step) => Item::StepEnd(Position::of(&step)),
+                Some(step) => Item::StepEnd(Position::of(&step), step.mark.inputs),
                 None => Item::Changes(self.codec.decode(&records.rows(run))?),
             });
         }

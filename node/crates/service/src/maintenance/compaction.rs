@@ -116,7 +116,7 @@ fn round_interval(served: &ServedStream) -> Option<Duration> {
 
 async fn round(
     node: &Arc<Node>,
-    dataflows: &Dataflows,
+    dataflows: &Arc<Dataflows>,
     table: &Arc<ServedStream>,
     erased: &mut Erased,
 ) -> Result<(), String> {
@@ -127,6 +127,10 @@ async fn round(
     views.dedup();
     let reads_it = |copy: &CopyStatus| copy.progress.frontiers.contains_key(&table.stream.id);
     views.retain(|view| dataflows.statuses(*view).iter().any(|(_, copy)| reads_it(copy)));
+    // What a copy keeps for other views has deleted rows too.
+    for view in &views {
+        dataflows.trim(*view).await.map_err(|error| error.outline())?;
+    }
     // A node without a replica does not see the start advance, but has the rows in its dataflows.
     let remote_ends = remote_ends(dataflows, &views, table);
     let has_remote_changes = remote_ends != erased.remote_ends;

@@ -172,6 +172,6 @@ fn has_ended_generations(node: &Node) -> Result<bool, StoreError> {
     let streams = node.streams.stored();
     let tables = streams.values().map(|served| ViewId::of_table(served.stream.id));
     let tables = BTreeSet::from_iter(tables);
-    let stored = node.store.views().partitions()?.into_iter().map(|place| place.view);
+    let stored = node.store.views().partitions()?.into_iter().map(|place| place.view.generation());
     Ok(stored.filter(|id| !tables.contains(id)).any(|id| node.views.generation(id).is_none()))
 }

@@ -11,6 +11,7 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::Offset;
 use alluvium_core::meta::MetaCommand;
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::meta::holds::InputVersion;
 use alluvium_core::view::View;
 use alluvium_dataflow::copies::{CopyStatus, Dataflows};
 use alluvium_query::SqlError;
@@ -35,6 +36,17 @@ const TIME_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which partitions that only other nodes hold are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The interval at which a copy deletes what its readers have had, or asks a table to lend.
+const TRIM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The age of the task before it first trims. After a start, the readers must open their state.
+const FIRST_TRIM: Duration = Duration::from_secs(5);
+
+/// A companion without subscribers rests this many times as long as it has worked, up to a limit.
+/// Its fold thus keeps most of its speed, and each step combines more changes.
+const COMPANION_REST: u32 = 3;
+const COMPANION_REST_MAX: Duration = Duration::from_secs(2);
+
 /// The pause after a failure. A read does not wait for it, but tries at once.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 
@@ -44,6 +56,8 @@ pub(super) struct Assignment {
     pub view: Arc<View>,
     /// True if the generation is built and current.
     pub is_switched: bool,
+    /// The version of what it reads.
+    pub inputs: InputVersion,
 }
 
 /// The state of the task.
@@ -53,11 +67,16 @@ pub(super) struct CopyUpkeep {
     shard: u32,
     /// True if the copy had subscribers when it was last found unlocked.
     has_subscribers: bool,
+    /// Runs since the task began, and the time by it at which the next trim is due.
+    age: Stopwatch,
+    trim_at: Duration,
 }
 
 /// The last attempt to advance the copy.
 struct Attempt {
     view: Arc<View>,
+    inputs: InputVersion,
+    took: Duration,
     /// Runs since the attempt began, or since it failed.
     since: Stopwatch,
     has_failed: bool,
@@ -73,7 +92,14 @@ enum Due {
 
 impl CopyUpkeep {
     pub fn new(node: Arc<Node>, dataflows: Arc<Dataflows>, shard: u32) -> CopyUpkeep {
-        CopyUpkeep { node, dataflows, shard, has_subscribers: false }
+        CopyUpkeep {
+            node,
+            dataflows,
+            shard,
+            has_subscribers: false,
+            age: Stopwatch::start(),
+            trim_at: FIRST_TRIM,
+        }
     }
 
     /// Maintains the copy until the channel closes or the node stops.
@@ -84,6 +110,15 @@ impl CopyUpkeep {
             let assignment = assignments.borrow_and_update().clone();
             let mut statuses = self.dataflows.statuses(assignment.view.id).into_iter();
             let (_, status) = statuses.find(|(shard, _)| *shard == self.shard).unwrap_or_default();
+
+            let trim_in =
+                status.has_untrimmed().then(|| self.trim_at.saturating_sub(self.age.elapsed()));
+            if trim_in == Some(Duration::ZERO) {
+                // A store that cannot be written also fails the next step, which reports that.
+                drop(self.dataflows.trim(assignment.view.id).await);
+                self.trim_at = self.age.elapsed() + TRIM_INTERVAL;
+                continue;
+            }
 
             // Subscribe before the lag is measured, so that no event falls between the two.
             let mut ends = self.local_ends(&status);
@@ -100,6 +135,7 @@ impl CopyUpkeep {
                 last = self.attempt(assignment).await;
                 continue;
             }
+            let wait = wait.into_iter().chain(trim_in).min();
             tokio::select! {
                 () = self.node.stopping.cancelled() => {}
                 _ = assignments.changed() => {}
@@ -124,7 +160,7 @@ impl CopyUpkeep {
 
     fn due(&mut self, assignment: &Assignment, status: &CopyStatus, last: &Attempt) -> Due {
         // A change of the definition may have added an index, or removed the cause of a failure.
-        if last.view != assignment.view {
+        if last.view != assignment.view || last.inputs != assignment.inputs {
             return Due::After(Duration::ZERO);
         }
         if last.has_failed {
@@ -137,19 +173,29 @@ impl CopyUpkeep {
         let holds = Arc::clone(&self.node.cluster.known().holds);
         let history = holds.history(assignment.view.id);
         let lacks_erasure = history.is_some_and(|it| progress.erased < it.erasures.newest);
-        if lacks_erasure || !progress.index_work.is_empty() {
+        let has_rows = |node: &u16| progress.usage[usize::from(*node)].entries != 0;
+        let has_spare_rows = progress.links.borrowing.iter().any(has_rows);
+        if lacks_erasure || has_spare_rows || !progress.index_work.is_empty() {
             return Due::After(URGENT_INTERVAL);
         }
 
         // The lag includes the deferred work that a cancelled statement can leave behind.
         let lag = Lag::of(&self.node.streams, status, self.node.cluster.clock().physical());
-        if lag.events != 0 {
+        if lag.events != 0 || self.dataflows.has_unread(status) {
             let found = self.dataflows.has_subscribers(assignment.view.id, self.shard);
             self.has_subscribers = found.unwrap_or(self.has_subscribers);
-            return Due::After(if self.has_subscribers { URGENT_INTERVAL } else { BATCH_INTERVAL });
+            let rest = (COMPANION_REST * last.took).min(COMPANION_REST_MAX);
+            return Due::After(match assignment.view.id.companion() {
+                _ if self.has_subscribers => URGENT_INTERVAL,
+                Some(_) => BATCH_INTERVAL.max(last.took + rest),
+                None => BATCH_INTERVAL,
+            });
         }
         if progress.time.is_some() || progress.marks.closed != Closed::default() {
             return Due::OnEvents(Some(TIME_INTERVAL));
+        }
+        if status.tables.len() != progress.links.borrowing.len() {
+            return Due::OnEvents(Some(TRIM_INTERVAL));
         }
         Due::OnEvents(lag.has_remote.then_some(POLL_INTERVAL))
     }
@@ -157,14 +203,17 @@ impl CopyUpkeep {
     async fn attempt(&self, assignment: Assignment) -> Attempt {
         let since = Stopwatch::start();
         let outcome = self.advance(&assignment).await;
-        let view = assignment.view;
-        let Err(error) = outcome else { return Attempt { view, since, has_failed: false } };
+        let Assignment { view, inputs, .. } = assignment;
+        let took = since.elapsed();
+        let Err(error) = outcome else {
+            return Attempt { view, inputs, took, since, has_failed: false };
+        };
 
         // The message may hold a value of a row, even outside its quotes.
         let kind = error.kind();
         let name = &view.definition.name;
         tracing::warn!(view = name, ?kind, "the view cannot advance; system.views shows the cause");
-        Attempt { view, since: Stopwatch::start(), has_failed: true }
+        Attempt { view, inputs, took, since: Stopwatch::start(), has_failed: true }
     }
 
     /// Catches up, and then makes a new generation the current one.

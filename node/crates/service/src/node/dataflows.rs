@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::ViewId;
+use alluvium_core::meta::holds::Inputs;
 use alluvium_core::view::View;
 use alluvium_dataflow::copies::Dataflows;
 use tokio::sync::watch;
 
 use super::Node;
+use super::companions::Companions;
 use super::copy_upkeep::{Assignment, CopyUpkeep};
 
 /// The pause after a pass over the catalog. The changes during one pause share a pass.
@@ -25,6 +27,9 @@ const PASS_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The time for which a node keeps a shard that has moved away, in case it moves back.
 const LEFT_SHARD_KEPT: Duration = Duration::from_secs(60);
 
+/// The longest time for which a node keeps a replaced view, so that its readers get the difference.
+const REPLACED_KEPT: Duration = Duration::from_secs(300);
+
 /// A view and one of its shards. A view without shards has only shard 0.
 type CopyId = (ViewId, u32);
 
@@ -36,6 +41,9 @@ struct Supervisor {
     tasks: BTreeMap<CopyId, watch::Sender<Assignment>>,
     /// The shards that other nodes maintain, each with the time for which they have.
     left: BTreeMap<CopyId, Stopwatch>,
+    /// The generations that have ended and still have readers, each with the time since.
+    replaced: BTreeMap<ViewId, Stopwatch>,
+    companions: Companions,
 }
 
 /// Maintains the dataflows until the node stops.
@@ -48,14 +56,19 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
         dataflows: Arc::clone(&dataflows),
         tasks: BTreeMap::new(),
         left: BTreeMap::new(),
+        replaced: BTreeMap::new(),
+        companions: Companions::open(&node, &dataflows),
     };
     while !node.is_stopping() {
         supervisor.pass().await;
         node.pause(PASS_PAUSE).await;
+        let interval =
+            if supervisor.replaced.is_empty() { PASS_INTERVAL_MAX } else { 10 * PASS_PAUSE };
         tokio::select! {
-            _ = node.pause(PASS_INTERVAL_MAX) => {}
+            _ = node.pause(interval) => {}
             Ok(()) = catalog.changed() => {}
             Ok(()) = placement.changed() => {}
+            () = dataflows.new_companion.notified() => {}
         }
     }
     dataflows.stop();
@@ -91,13 +104,17 @@ impl Supervisor {
         // them. A new table shows among the streams a moment before it is wanted.
         let copies = self.dataflows.copies();
         let streams = self.node.streams.catalog();
-        let views = wanted(&self.node);
+        let mut views = wanted(&self.node);
+        let companions = self.companions.choose(&self.node, &self.dataflows);
+        views.extend(companions.into_iter().map(|view| (view.id, (view, true))));
+        let catalog = self.node.views.catalog();
         let tables = BTreeSet::from_iter(streams.values().map(|table| ViewId::of_table(table.id)));
 
         for (view, is_switched) in views.values() {
+            let inputs = Inputs::of(&view.definition.reads, &streams, &catalog).version();
             for shard in 0..shard_count(view) {
                 self.assign(
-                    Assignment { view: Arc::clone(view), is_switched: *is_switched },
+                    Assignment { view: Arc::clone(view), is_switched: *is_switched, inputs },
                     shard,
                 );
             }
@@ -116,7 +133,15 @@ impl Supervisor {
         });
         let mut gone = Vec::from_iter(expired.map(|(id, _)| id));
         let is_dropped = |(view, _): &CopyId| !views.contains_key(view) && !tables.contains(view);
-        gone.extend(copies.into_iter().filter(is_dropped));
+        let mut replaced = std::mem::take(&mut self.replaced);
+        for (view, shard) in copies.into_iter().filter(is_dropped) {
+            let since = replaced.remove(&view).unwrap_or_else(Stopwatch::start);
+            if since.elapsed() < REPLACED_KEPT && self.dataflows.first_needed(view).is_some() {
+                self.replaced.insert(view, since);
+            } else {
+                gone.push((view, shard));
+            }
+        }
         for (view, shard) in gone {
             if let Err(error) = self.dataflows.remove(view, shard).await {
                 tracing::warn!(%view, %error, "failed to remove the state of a view");

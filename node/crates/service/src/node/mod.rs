@@ -3,6 +3,7 @@
 //! [`Node`] holds the services. It also checks privileges for requests that bypass SQL, and reports
 //! the node's readiness and health.
 
+mod companions;
 mod copy_upkeep;
 mod dataflow_health;
 pub mod dataflows;

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use alluvium_connectors::{Connectors, TierClient};
 use alluvium_core::ids::NodeId;
-use alluvium_core::ids::{Offset, StreamId, ViewId};
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::index::IndexChange;
 use alluvium_core::lineage::Lineage;
 use alluvium_core::meta::access::caller::{Caller, Secret};
@@ -37,6 +37,7 @@ use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::transaction::{Activity, Holder};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
+use alluvium_dataflow::seeding::FoldState;
 use alluvium_query::SqlError;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
@@ -533,6 +534,14 @@ impl ViewHost for NodeHost {
 
     async fn view_history(&self, view: &View) -> Result<ViewHistory, HostError> {
         self.history(view).await
+    }
+
+    async fn fold_state(
+        &self,
+        view: &View,
+        partition: PartitionNumber,
+    ) -> Result<FoldState, HostError> {
+        self.read_fold_state(view, partition).await
     }
 
     async fn audit_view(&self, view: &View) -> Result<Vec<ViewPartition>, HostError> {

@@ -8,8 +8,9 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::{KEEPS_HISTORY, MetaCommand};
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
-use alluvium_core::view::{View, ViewDefinition};
+use alluvium_core::view::{Companion, View, ViewDefinition};
 use alluvium_dataflow::copies::{CopyStatus, Dataflows};
+use alluvium_dataflow::seeding::FoldState;
 use alluvium_query::host::{
     Freshness, HostError, QuarantineRow, ViewChange, ViewHistory, ViewPartition, ViewRead, ViewRow,
 };
@@ -21,6 +22,7 @@ use alluvium_views::plan::Maintained;
 
 use super::NodeHost;
 use crate::view::dataflow_lag::{DELAY_TOLERATED, Lag};
+use crate::view::fold_state;
 use crate::view::holds::{Holds, check_cut};
 use crate::view::partitions::{self, Gathered, Location, Retries, ViewPartitionError};
 use crate::view::together::{self, Wanted};
@@ -204,6 +206,28 @@ impl NodeHost {
         Ok(ViewHistory { starts, carries_over: KEEPS_HISTORY <= self.cluster.known().version })
     }
 
+    pub(super) async fn read_fold_state(
+        &self,
+        view: &View,
+        partition: PartitionNumber,
+    ) -> Result<FoldState, HostError> {
+        let index = partition.0 as usize;
+        let mut tries = Retries::default();
+        loop {
+            let attempt = async {
+                let served = self.served_view(view)?;
+                let stream = self.served(&maintained(&served)?.stream)?;
+                let end = partitions::ends(&stream, &Freshness::Linearizable).await?[index];
+                let location = partitions::locations(&served, &stream)?.swap_remove(index);
+                fold_state::read(view.id, location, end).await
+            };
+            match attempt.await {
+                Ok(state) => return Ok(state),
+                Err(error) => tries.after(error).await?,
+            }
+        }
+    }
+
     pub(super) async fn audit(&self, view: &View) -> Result<Vec<ViewPartition>, HostError> {
         let mut tries = Retries::default();
         loop {
@@ -312,7 +336,14 @@ impl NodeHost {
         }
         let maintained = served.compiled.as_ref().ok().and_then(|compiled| compiled.maintained());
         let Some(maintained) = maintained else {
-            return vec![unfolded_row(served)];
+            // A view without a fold has the row of its companion, while this node has one.
+            let copy = [Companion::Rows, Companion::Ranked].into_iter().find_map(|kind| {
+                self.dataflows.as_ref()?.statuses(served.view.id.with_companion(kind)).pop()
+            });
+            return vec![match copy {
+                Some((shard, copy)) => self.dataflow_row(unfolded_row(served), shard, copy),
+                None => unfolded_row(served),
+            }];
         };
         let name = &maintained.stream.definition.name;
         let stream = self.streams.get(name);
@@ -339,8 +370,14 @@ impl NodeHost {
     pub(super) fn rows_of_quarantine(&self) -> Result<Vec<QuarantineRow>, HostError> {
         let mut rows = Vec::new();
         for (name, entry) in self.views.all().iter() {
-            if let Some(dataflows) = self.dataflows_of(&entry.current.view) {
-                let found = dataflows.quarantine(entry.current.view.id, QUARANTINE_ROWS_MAX);
+            if let Some(dataflows) = &self.dataflows {
+                let View { id, definition, .. } = &*entry.current.view;
+                let id = if definition.options.dataflow {
+                    *id
+                } else {
+                    id.with_companion(Companion::Rows)
+                };
+                let found = dataflows.quarantine(id, QUARANTINE_ROWS_MAX);
                 rows.extend(found.map_err(unavailable)?.into_iter().map(|(reason, count)| {
                     QuarantineRow {
                         view: name.clone(),

@@ -312,6 +312,13 @@ impl NodeViewReader {
 #[async_trait]
 impl ViewReader for NodeViewReader {
     fn stored(&self, name: &str) -> Result<Option<(&Engine, StoredRows)>, ViewAccessError> {
+        // Most lookups read the groups of a fold, and need not ask the planner.
+        if let Some(entry) = self.views.catalog().get(name)
+            && !entry.current.definition.options.needs_rows()
+            && self.prepared.load().contains_key(&entry.current.id)
+        {
+            return Ok(None);
+        }
         Ok(self.engine.stored(name)?.map(|rows| (&self.engine, rows)))
     }
 

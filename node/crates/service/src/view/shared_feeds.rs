@@ -17,6 +17,7 @@ use std::time::Duration;
 use alluvium_core::ids::{Offset, StreamId, ViewId};
 use alluvium_core::stream::Frontier;
 use alluvium_dataflow::feed::{Backlog, Feed, Update, Updates};
+use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::routing::Key;
 use alluvium_formats::rows::own_bytes;
 use alluvium_views::dataflow::Changes;
@@ -59,6 +60,9 @@ pub(crate) struct Publisher {
 /// The receiving end of one subscriber.
 #[derive(Debug)]
 pub struct KeyedReader {
+    stream: StreamId,
+    /// The last frontiers. Those of a change log include the streams of its view.
+    pub(crate) frontiers: Arc<Frontiers>,
     updates: Updates,
     /// The frontier after which `gathered` and `updates` have all changes with the key.
     start: Frontier,
@@ -81,6 +85,7 @@ pub(crate) enum Next {
 
 #[derive(Debug)]
 struct SharedFeed {
+    stream: StreamId,
     feed: Feed,
     /// The frontier up to which changes have been published.
     reached: Frontier,
@@ -113,6 +118,7 @@ impl SharedFeeds {
             return Some(self.subscribe(&shared, key));
         }
         let shared = SharedFeed {
+            stream: source.stream,
             feed: Feed::default(),
             reached: reached.clone(),
             epochs: Epochs::default(),
@@ -138,6 +144,8 @@ impl SharedFeeds {
         let mut shared = shared.lock();
         let updates = shared.feed.subscribe_to(Some(key), &self.backlog);
         KeyedReader {
+            stream: shared.stream,
+            frontiers: Arc::default(),
             updates,
             start: shared.reached.clone(),
             gathered: Vec::new(),
@@ -167,11 +175,21 @@ async fn abandoned(shared: &Mutex<SharedFeed>) {
 impl Publisher {
     /// Publishes all changes from the previous frontier to this one. Nobody joins in between.
     pub fn publish(&self, changes: Vec<Changes>, frontier: &Frontier) {
+        self.publish_with(changes, frontier, Frontiers::new());
+    }
+
+    /// Like [`Publisher::publish`], with the frontiers of further streams.
+    pub fn publish_with(
+        &self,
+        changes: Vec<Changes>,
+        frontier: &Frontier,
+        mut frontiers: Frontiers,
+    ) {
         let mut shared = self.shared.lock();
         for part in changes {
             shared.feed.send(|| Update::Rows(Arc::new(part)));
         }
-        let frontiers = BTreeMap::from([(self.stream, frontier.clone())]);
+        frontiers.insert(self.stream, frontier.clone());
         shared.feed.send(|| Update::Reached(Arc::new(frontiers)));
         shared.reached.clone_from(frontier);
     }
@@ -206,7 +224,8 @@ impl KeyedReader {
                 Some(Update::Reached(frontiers)) => {
                     let changes = std::mem::take(&mut self.gathered);
                     self.gathered_bytes = 0;
-                    self.start = frontiers.values().next().cloned().unwrap_or_default();
+                    self.start = frontiers.get(&self.stream).cloned().unwrap_or_default();
+                    self.frontiers = frontiers;
 
                     // Skip what the subscriber has read itself. If it is ahead in only some
                     // partitions, it reads the others too, so that its frontier never moves back.

@@ -25,7 +25,7 @@ use super::row_sender::{End, RowSender};
 /// The wait for a turn to replay a table, after which a snapshot is the quicker way.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 
-pub(super) struct Subscription<'a> {
+pub(crate) struct Subscription<'a> {
     pub engine: &'a Engine,
     pub sender: RowSender<'a>,
 }

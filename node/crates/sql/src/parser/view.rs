@@ -385,7 +385,7 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
         return Err(SqlError::invalid("replicas applies only to a view with shards"));
     }
     options.sharding = shards.map(|shards| Sharding { shards, replicas: replicas.unwrap_or(2) });
-    options.dataflow |= shards.is_some() || options.change_log.is_some();
+    options.dataflow |= shards.is_some();
     Ok(options)
 }
 

@@ -32,6 +32,38 @@ pub struct ViewChunk {
     pub rows: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
+/// The state in a [`ViewChunk`], without its quarantined events.
+#[derive(Debug, Default)]
+pub struct ChunkState {
+    /// The keys and states of groups.
+    pub groups: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The distinct values that are stored apart from their groups.
+    pub values: Vec<Vec<u8>>,
+    /// The progress row, which the last chunk has.
+    pub row: Option<Vec<u8>>,
+}
+
+impl ViewChunk {
+    /// Decodes the rows of a view partition.
+    ///
+    /// # Errors
+    /// [`StoreError::CorruptView`] if a row is corrupt, or of another partition.
+    pub fn state(&self, id: ViewPartitionId) -> Result<ChunkState, StoreError> {
+        let mut contents = ChunkState::default();
+        for (key, value) in &self.rows {
+            if check(id, key, value)? {
+                contents.row = view_row::decode(value).ok().flatten().map(<[u8]>::to_vec);
+            } else if let Some((_, group)) = keys::view_of(view_group::TAG, key) {
+                let state = checked_state(id, GROUP, key, value)?;
+                contents.groups.push((group.to_vec(), state.to_vec()));
+            } else if let Some((_, value)) = keys::view_of(view_value::TAG, key) {
+                contents.values.push(value.to_vec());
+            }
+        }
+        Ok(contents)
+    }
+}
+
 /// An import of view state from another node. If it is dropped unfinished, it deletes the rows
 /// imported so far.
 pub struct ViewImport {

@@ -34,6 +34,14 @@ impl Changes {
         })
     }
 
+    /// Returns the changes of some columns, in the representation that `schema` gives them.
+    ///
+    /// # Errors
+    /// Fails if a column is missing or cannot be converted.
+    pub fn project(self, columns: &[usize], schema: &SchemaRef) -> Result<Changes, ArrowError> {
+        Changes::of(schema, self.rows.project(columns)?.columns().to_vec(), self.weights)
+    }
+
     pub(super) fn none(schema: &SchemaRef) -> Changes {
         Changes { rows: RecordBatch::new_empty(Arc::clone(schema)), weights: Vec::new() }
     }

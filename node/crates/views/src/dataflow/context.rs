@@ -12,6 +12,7 @@ use super::changes::Changes;
 use super::graph::Operator;
 use super::state::StorageError;
 use crate::aggregate::StateError;
+use crate::fold::FoldError;
 
 /// The maximum length of the reason for which a row is quarantined, in characters.
 const REASON_CHARS_MAX: usize = 300;
@@ -26,7 +27,7 @@ pub struct Limits {
     /// True if the step cannot be made smaller. Its few rows then do not count towards
     /// `bytes_max`, however large they are. Reads that cannot be divided still do.
     pub is_smallest: bool,
-    /// True if the changes of the result include the rows that its retention drops.
+    /// True if subscribers get the rows that the retention of the result drops.
     pub reports_drops: bool,
     /// False while an older release may take over the state. It would not keep the subtotals of
     /// running totals up to date.
@@ -60,6 +61,9 @@ pub enum StepError {
     /// The state of an aggregate could not be updated.
     #[error(transparent)]
     Aggregate(#[from] StateError),
+    /// A fold could not be continued.
+    #[error(transparent)]
+    Fold(#[from] FoldError),
     /// A kernel failed.
     #[error(transparent)]
     Arrow(#[from] ArrowError),

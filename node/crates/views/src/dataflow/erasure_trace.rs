@@ -242,7 +242,11 @@ fn trace_through(
             }
             input.within(width - 1)
         }
-        Operator::Source(_) | Operator::Constant(_) | Operator::Upsert(_) => return Err(LOSES_KEY),
+        Operator::Source(_)
+        | Operator::Input
+        | Operator::Fold(_)
+        | Operator::Constant(_)
+        | Operator::Upsert(_) => return Err(LOSES_KEY),
     }))
 }
 

@@ -83,6 +83,8 @@ impl Graph {
 fn operator_text(operator: &Operator) -> String {
     match operator {
         Operator::Source(input) => format!("source {input}"),
+        Operator::Input => "input".into(),
+        Operator::Fold(fold) => fold.description(),
         Operator::Gate(gate) => gate.description(),
         Operator::Upsert(upsert) => upsert.description(),
         Operator::Constant(_) => "constant".into(),

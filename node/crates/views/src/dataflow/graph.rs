@@ -6,6 +6,7 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
 use super::expiry::Expiry;
+use super::fold::Fold;
 use super::group::Group;
 use super::index::Index;
 use super::join::Join;
@@ -51,6 +52,10 @@ pub struct Node {
 pub enum Operator {
     /// The events of the step's input with this index.
     Source(usize),
+    /// The changes of another view.
+    Input,
+    /// The groups of a fold whose events are the input.
+    Fold(Box<Fold>),
     /// The events that have not expired.
     Gate(Gate),
     /// The current rows of a table whose events are the input.
@@ -100,7 +105,11 @@ impl Operator {
             | Operator::Unnest(_) => true,
             Operator::Join(join) => join.keeps_append_only(),
             Operator::Group(group) => group.keeps_append_only(),
-            Operator::Upsert(_) | Operator::Window(_) | Operator::Timer(_) => false,
+            Operator::Input
+            | Operator::Fold(_)
+            | Operator::Upsert(_)
+            | Operator::Window(_)
+            | Operator::Timer(_) => false,
         }
     }
 

@@ -35,6 +35,8 @@
 //! 8. `erasure` (with `erasure_trace` and `encoded_length`) removes the rows of deleted events.
 //!    `purge` (with `purge_trace`) does so where a horizon acts.
 //! 9. `succession` derives the state of a graph from one with which it shares its first nodes.
+//! 10. `links` ties a copy to others: a view supplies its changes in a `journal`, and a table its
+//!     `replaced` rows. `fold` passes on the groups of a fold.
 
 mod added_columns;
 mod band;
@@ -50,13 +52,16 @@ mod erasure;
 mod erasure_trace;
 mod expiry;
 mod fingerprint;
+mod fold;
 mod graph;
 mod group;
 mod index;
 mod index_work;
 mod join;
+mod journal;
 mod key_widths;
 mod lifetime;
+mod links;
 mod map;
 mod neighbourhood;
 mod outlet;
@@ -66,6 +71,7 @@ mod progress;
 mod purge;
 mod purge_trace;
 mod reach;
+mod replaced;
 mod reranking;
 mod running;
 mod schedule;
@@ -93,20 +99,24 @@ pub use self::erasure::{Eraser, ErasureCursor, HashKey, finish_erasure, key_hash
 pub use self::erasure_trace::Obstacle;
 pub use self::expiry::Expiry;
 pub use self::fingerprint::StoredFingerprint;
+pub use self::fold::{Fold, SeedChunk};
 pub use self::graph::{Graph, Node, NodeId, Operator};
 pub use self::group::Group;
 pub use self::index::{Index, Ranking};
 pub use self::index_work::{IndexWork, index_slice};
 pub use self::join::{Join, JoinInput, UnpairedRows};
+pub use self::journal::{Journal, JournalEntry, JournalRead, Place};
 pub use self::lifetime::{End, Lifetime};
+pub use self::links::{InputPosition, Links, Seed};
 pub use self::neighbourhood::Frames;
 pub use self::outlet::{Outlet, OutletRule, RowTime};
 pub use self::output::{KeyRange, Output, quarantine};
 pub use self::progress::{Progress, Usage};
 pub use self::reach::{Extent, Reach};
+pub use self::replaced::{Replaced, delete_entries, trim_replaced};
 pub use self::running::{RunningTotal, RunningTotals};
 pub use self::state::{Scan, StorageError, Stored, Visit, Writes};
-pub use self::step::{Stepped, step};
+pub use self::step::{Stepped, Supplied, step, step_supplied};
 pub use self::succession::{GraphState, Inherited, Kept, Succession};
 pub use self::temporal::TemporalJoin;
 pub use self::timer::{Comparison, Threshold, Timer};

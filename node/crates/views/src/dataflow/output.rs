@@ -250,6 +250,24 @@ impl Output {
         self.codec.decode(found.into_iter().take(limit))
     }
 
+    /// Returns how many leading rows of two sorted batches do not sort after the last row of either.
+    /// That includes all rows of one batch. Columns beyond those of the result are ignored.
+    ///
+    /// # Errors
+    /// Fails if the rows do not begin with the columns of the result.
+    pub fn overlap(&self, batches: [&RecordBatch; 2]) -> Result<[usize; 2], ArrowError> {
+        let mut counts = batches.map(RecordBatch::num_rows);
+        if counts.contains(&0) {
+            return Ok(counts);
+        }
+        let keys = [self.codec.all.encode(batches[0])?, self.codec.all.encode(batches[1])?];
+        let lasts = [0, 1].map(|side| keys[side].get(counts[side] - 1));
+        let ahead = usize::from(lasts[0] < lasts[1]);
+        let within = |row: &usize| keys[ahead].get(*row) <= lasts[1 - ahead];
+        counts[ahead] = (0..counts[ahead]).take_while(within).count();
+        Ok(counts)
+    }
+
     /// Returns the sum of some changes, with each row once.
     ///
     /// # Errors

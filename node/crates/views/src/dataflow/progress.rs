@@ -11,6 +11,7 @@
 //! | from version 3: deferred: list of node u32 | has time flag | time i64
 //! | from version 4: marks, which only a view with a horizon has
 //! | from version 5: erased u64
+//! | from version 6: links
 //! ```
 //!
 //! Version 2 is written whenever it suffices, so that the release which knows no other can go on
@@ -24,10 +25,11 @@ use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 
 use super::index_work::IndexWork;
+use super::links::Links;
 use super::succession::Inherited;
 use super::watermark::Marks;
 
-const VERSION: u8 = 5;
+const VERSION: u8 = 6;
 
 /// The state of a dataflow besides that of its operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,6 +63,8 @@ pub struct Progress {
     pub marks: Marks,
     /// The id of the newest erasure that the state has had, or 0.
     pub erased: u64,
+    /// What ties the state to that of other views and tables.
+    pub links: Links,
     /// Set until the new sources of an heir have caught up with the kept ones. It is not stored.
     pub inherited: Option<Inherited>,
 }
@@ -98,10 +102,12 @@ impl Progress {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        let has_erased = self.erased != 0;
+        let has_links = self.links != Links::default();
+        let has_erased = has_links || self.erased != 0;
         let has_marks = has_erased || self.marks != Marks::default();
         let needs_version_3 = has_marks || !self.deferred.is_empty() || self.time.is_some();
-        writer.u8(2 + u8::from(needs_version_3) + u8::from(has_marks) + u8::from(has_erased));
+        let additions = [needs_version_3, has_marks, has_erased, has_links];
+        writer.u8(2 + additions.map(u8::from).iter().sum::<u8>());
         writer.u64(self.fingerprint);
         writer.i64(self.rows);
         writer.i64(self.quarantined);
@@ -143,6 +149,9 @@ impl Progress {
         }
         if has_erased {
             writer.u64(self.erased);
+        }
+        if has_links {
+            self.links.encode(&mut writer);
         }
         writer.finish().into()
     }
@@ -192,6 +201,9 @@ impl Progress {
         if 5 <= version {
             progress.erased = reader.u64()?;
         }
+        if 6 <= version {
+            progress.links = Links::decode(&mut reader)?;
+        }
         reader.end().map(|()| progress)
     }
 }
@@ -237,7 +249,12 @@ mod tests {
         let progress = Progress { erased: 8, ..progress };
         assert_eq!(Progress::decode(&fifth).as_ref(), Ok(&progress));
         assert_eq!(progress.encode(), fifth);
-        for bytes in [bytes, second, third, fifth] {
+        let sixth = [&[6], &fifth[1..], &[0; 11][..], &7_u64.to_le_bytes()[..]].concat();
+        let progress =
+            Progress { links: Links { omitted_events: 7, ..Links::default() }, ..progress };
+        assert_eq!(Progress::decode(&sixth).as_ref(), Ok(&progress));
+        assert_eq!(progress.encode(), sixth);
+        for bytes in [bytes, second, third, fifth, sixth] {
             assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
         }
     }

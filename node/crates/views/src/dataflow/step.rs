@@ -13,11 +13,14 @@ use super::erasure::Removal;
 use super::expiry::{Expiring, SWEEP};
 use super::graph::{Graph, Node, NodeId, Operator};
 use super::index_work::{IndexWork, before_cursor};
+use super::links::{Links, Seed};
 use super::map;
 use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::{Progress, Usage};
+use super::replaced::Replaced;
 use super::state::{Copies, Space, StorageError, Stored, Writes};
 use super::succession::Replay;
+use super::upsert::Earlier;
 use super::watermark::{Gate, Marks};
 
 /// The outcome of a step.
@@ -25,17 +28,30 @@ use super::watermark::{Gate, Marks};
 pub struct Stepped {
     /// The writes, which must be stored together with the progress.
     pub writes: Writes,
-    /// The changes of the result. See also [`Limits::reports_drops`].
+    /// Further such writes, whose entries only other copies read.
+    pub lent: Writes,
+    /// The changes of the result.
     pub changes: Changes,
+    /// True if those are the rows that the view's retention drops.
+    pub is_dropping: bool,
     /// The number of changes that each node has passed on, followed by that of the result.
     pub emitted: Vec<usize>,
+}
+
+/// What a step gets from other copies, by node.
+#[derive(Debug, Default)]
+pub struct Supplied {
+    /// The changes of other views.
+    pub changes: BTreeMap<u16, Changes>,
+    /// The rows that the events of tables replace, for the nodes that borrow them.
+    pub replaced: BTreeMap<u16, Replaced>,
 }
 
 /// What a step is for.
 #[derive(Clone, Copy)]
 pub(super) enum Purpose<'a> {
     /// It takes new events.
-    Advance,
+    Advance(&'a Supplied),
     /// It retracts erased rows.
     Remove(&'a Removal<'a>),
     /// It takes events again whose rows an erasure has removed.
@@ -48,7 +64,30 @@ impl<'a> Purpose<'a> {
     fn removal(self) -> Option<&'a Removal<'a>> {
         match self {
             Purpose::Remove(removal) => Some(removal),
-            Purpose::Advance | Purpose::Restore | Purpose::Replay(_) => None,
+            Purpose::Advance(_) | Purpose::Restore | Purpose::Replay(_) => None,
+        }
+    }
+
+    /// Returns the changes of the view that a node reads.
+    fn input(self, id: u16, node: &Node) -> Changes {
+        let Purpose::Advance(supplied) = self else { return Changes::none(&node.schema) };
+        supplied.changes.get(&id).cloned().unwrap_or_else(|| Changes::none(&node.schema))
+    }
+
+    /// Returns where a node finds the earlier rows of its table.
+    fn earlier(
+        self,
+        id: u16,
+        links: &Links,
+        lent: &'a mut Writes,
+    ) -> Result<Earlier<'a>, StepError> {
+        match self {
+            _ if links.replaced_from.is_some() => Ok(Earlier::Lent(lent)),
+            _ if !links.borrowing.contains(&id) => Ok(Earlier::Stored),
+            Purpose::Advance(supplied) if supplied.replaced.contains_key(&id) => {
+                Ok(Earlier::Borrowed(&supplied.replaced[&id]))
+            }
+            _ => Err(StorageError("the table has not supplied its earlier rows".into()).into()),
         }
     }
 
@@ -66,7 +105,7 @@ impl<'a> Purpose<'a> {
         marks: &mut Marks,
     ) -> Result<Changes, ArrowError> {
         match self {
-            Purpose::Advance | Purpose::Remove(_) | Purpose::Replay(_) => {
+            Purpose::Advance(_) | Purpose::Remove(_) | Purpose::Replay(_) => {
                 gate.apply(node, events, marks)
             }
             Purpose::Restore => gate.apply_again(node, events, marks),
@@ -89,7 +128,22 @@ pub fn step(
     progress: &mut Progress,
     limits: &Limits,
 ) -> Result<Stepped, StepError> {
-    step_with(graph, events, Purpose::Advance, stored, progress, limits)
+    step_supplied(graph, events, &Supplied::default(), stored, progress, limits)
+}
+
+/// Like [`step`], for a graph that reads other copies.
+///
+/// # Errors
+/// See [`step`].
+pub fn step_supplied(
+    graph: &Graph,
+    events: &[RecordBatch],
+    supplied: &Supplied,
+    stored: &dyn Stored,
+    progress: &mut Progress,
+    limits: &Limits,
+) -> Result<Stepped, StepError> {
+    step_with(graph, events, Purpose::Advance(supplied), stored, progress, limits)
 }
 
 /// Runs a [`step`], which may be part of an erasure or of a succession.
@@ -110,6 +164,7 @@ pub(super) fn step_with(
         dropped.iter().for_each(|(reason, count)| context.quarantine(reason, -count));
     }
     let mut writes = Writes::default();
+    let mut lent = Writes::default();
     let resumed = progress.deferred.last().copied();
     let mut expiring = Expiring::begin(graph, stored, progress, &mut writes, &mut context)?;
 
@@ -133,6 +188,9 @@ pub(super) fn step_with(
         let is_due = match resumed {
             Some(_) => is_resumed || has_input,
             None if node.operator.is_temporal_join() => true,
+            None if matches!(node.operator, Operator::Fold(_)) => {
+                has_input || progress.links.seed == Seed::Copied
+            }
             None => is_first || has_input || inputs.is_empty() || node.operator.reads_time(),
         };
         if !is_due {
@@ -144,10 +202,20 @@ pub(super) fn step_with(
             (0..spaces_of(node)).map(|part| Space::new(stored, id, part)).collect();
         let mut deferred = Deferred::new(stored, id);
         let mut output = match &node.operator {
+            Operator::Source(_) if events.is_empty() => Changes::none(&node.schema),
+            Operator::Input => purpose.input(id, node),
+            Operator::Fold(fold) => {
+                let (changes, is_sweeping) =
+                    fold.apply(&inputs[0].rows, &mut spaces, &mut progress.links, &mut context)?;
+                progress.deferred.remove(&id);
+                progress.deferred.extend(is_sweeping.then_some(id));
+                changes
+            }
             Operator::Source(index) => Changes::inserting(&node.schema, &events[*index])?,
             Operator::Gate(gate) => purpose.admit(gate, id, inputs[0], &mut progress.marks)?,
             Operator::Upsert(upsert) => {
-                upsert.apply(&inputs[0].rows, &mut spaces[0], &mut context)?
+                let earlier = purpose.earlier(id, &progress.links, &mut lent)?;
+                upsert.apply(&inputs[0].rows, &mut spaces[0], earlier, &mut context)?
             }
             Operator::Constant(rows) if is_first => Changes::inserting(&node.schema, rows)?,
             Operator::Constant(_) => Changes::none(&node.schema),
@@ -206,11 +274,8 @@ pub(super) fn step_with(
         outputs.push(expiring.hold(id, output)?);
     }
     let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
-    let mut stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;
-    if is_dropping && !limits.reports_drops {
-        stepped.changes = Changes::none(graph.output.schema());
-    }
-    Ok(stepped)
+    let stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;
+    Ok(Stepped { lent, is_dropping, ..stepped })
 }
 
 /// Stores the result of a step whose nodes have these outputs.
@@ -223,18 +288,13 @@ fn conclude(
     mut writes: Writes,
     context: Context<'_>,
 ) -> Result<Stepped, StepError> {
-    let Some(result) = outputs.last() else {
-        return Ok(Stepped {
-            writes,
-            changes: Changes::none(graph.output.schema()),
-            emitted: Vec::new(),
-        });
-    };
+    let none = Changes::none(graph.output.schema());
+    let result = outputs.last().unwrap_or(&none);
     let revised = purpose.revise(graph.nodes.len(), &[result])?;
     let result = revised.as_ref().map_or(result, |revised| &revised[0]);
     let result = store_result(graph, result, stored, progress, &mut writes, context)?;
     let emitted = outputs.iter().chain([&result]).map(Changes::len).collect();
-    Ok(Stepped { writes, changes: result, emitted })
+    Ok(Stepped { writes, lent: Writes::default(), changes: result, is_dropping: false, emitted })
 }
 
 /// Applies the changes of the last node to the stored result, and returns them with each row once.
@@ -314,6 +374,7 @@ fn count_reasons(
 pub(super) fn spaces_of(node: &Node) -> u16 {
     match &node.operator {
         Operator::Source(_)
+        | Operator::Input
         | Operator::Gate(_)
         | Operator::Constant(_)
         | Operator::Filter(_)
@@ -321,7 +382,7 @@ pub(super) fn spaces_of(node: &Node) -> u16 {
         | Operator::Union
         | Operator::Unnest(_) => 0,
         Operator::Join(_) | Operator::Timer(_) | Operator::Window(_) => 2,
-        Operator::TemporalJoin(_) => 3,
+        Operator::TemporalJoin(_) | Operator::Fold(_) => 3,
         Operator::Group(group) => group.spaces(),
         Operator::Upsert(_) => 1,
     }

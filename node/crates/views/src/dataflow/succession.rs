@@ -27,7 +27,7 @@ use super::output::{INDEX_PART, OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::{Progress, Usage};
 use super::schedule::{SchedulePart, TIME_BYTES};
 use super::state::{Copies, ENTRY_OVERHEAD, StorageError, Stored, Writes, prefix_of};
-use super::step::{Purpose, step_with};
+use super::step::{Purpose, Supplied, step_with};
 
 /// The memory that a step needs for each byte of the former state that it reads.
 const MEMORY_PER_BYTE: usize = 16;
@@ -133,13 +133,14 @@ impl Succession {
             frontiers: former.frontiers.clone(),
             closed_until: former.marks.closed.until,
         };
-        let progress = Progress {
+        let mut progress = Progress {
             quarantined: former.quarantined,
             frontiers: former.frontiers.clone(),
             marks: former.marks.without_horizon(),
             inherited: Some(inherited),
             ..before_first_step(graph, former)
         };
+        progress.links.borrowing.extend(former.links.borrowing.range(..kept.nodes as u16));
         Succession { tasks, progress }
     }
 
@@ -224,7 +225,8 @@ impl Succession {
             graph.nodes.iter().filter(|node| matches!(node.operator, Operator::Source(_)));
         let events =
             Vec::from_iter(sources.map(|node| RecordBatch::new_empty(node.schema.clone())));
-        let purpose = replay.map_or(Purpose::Advance, Purpose::Replay);
+        let nothing = Supplied::default();
+        let purpose = replay.map_or(Purpose::Advance(&nothing), Purpose::Replay);
         let stepped = step_with(graph, &events, purpose, stored, &mut self.progress, limits)?;
 
         // The first step after the succession defers the sweep again.

@@ -11,18 +11,20 @@
 
 use std::collections::BTreeMap;
 
+use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::schema::table::{NO_ROW, takes_effect};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, new_null_array};
-use arrow::compute::is_not_null;
 use arrow::compute::kernels::zip::zip;
-use arrow::datatypes::{Int64Type, SchemaRef};
+use arrow::compute::{cast, is_not_null};
+use arrow::datatypes::{DataType, Int64Type, SchemaRef, UInt32Type};
 use arrow::error::ArrowError;
 
 use super::changes::{Changes, conform};
 use super::codec::{KeyCodec, RowCodec, ascending};
 use super::context::{Context, StepError};
 use super::fingerprint::{column_text, keys_text};
-use super::state::{Space, StorageError, Stored};
+use super::replaced::{self, Replaced};
+use super::state::{Space, StorageError, Stored, Writes};
 use crate::fingerprint::list;
 
 /// The positions of the columns that say what an event of a table does.
@@ -46,6 +48,17 @@ pub struct Upsert {
     /// The input column of each output column, unless that is always null.
     columns: Vec<Option<usize>>,
     pub(super) output: RowCodec,
+}
+
+/// Where the operator finds the rows that events replace.
+pub(super) enum Earlier<'a> {
+    /// In its own state.
+    Stored,
+    /// Likewise, and it also writes them here for the table's views. The column before the offset
+    /// must be the partition.
+    Lent(&'a mut Writes),
+    /// In these rows of the table's own copy. It stores nothing.
+    Borrowed(&'a Replaced),
 }
 
 /// The row of a key, and the last event of the step that has changed it.
@@ -110,6 +123,7 @@ impl Upsert {
         &self,
         events: &RecordBatch,
         space: &mut Space<'_>,
+        mut earlier: Earlier<'_>,
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
         let number = |column: usize| events.column(column).as_primitive::<Int64Type>();
@@ -130,20 +144,43 @@ impl Upsert {
         for row in 0..events.num_rows() {
             by_key.entry(keys.get(row)).or_default().push(row);
         }
-        let known = space.get(&Vec::from_iter(by_key.keys().copied()))?;
+        for order in by_key.values_mut() {
+            order.sort_unstable_by_key(|row| offsets.value(*row));
+        }
+        let known = if let Earlier::Borrowed(replaced) = earlier {
+            let firsts = by_key.iter().map(|(key, order)| (key, offsets.value(order[0])));
+            firsts.map(|(key, offset)| replaced.before(key, offset)).collect()
+        } else {
+            space.get(&Vec::from_iter(by_key.keys().copied()))?
+        };
+        let partitions = matches!(earlier, Earlier::Lent(_))
+            .then(|| cast(events.column(self.events.offset - 1), &DataType::UInt32))
+            .transpose()?;
         context.spend(known.iter().flatten().map(|value| 2 * value.len()).sum())?;
 
         let mut changed = Vec::new();
         let mut weights = Vec::new();
-        for ((key, mut order), known) in by_key.into_iter().zip(&known) {
+        for ((key, order), known) in by_key.into_iter().zip(&known) {
             let before = known.as_deref().map(decode).transpose()?;
             let version = before.map_or(NO_ROW, |(version, _)| version);
             let mut current = CurrentRow { version, changed_by: None };
 
             // Replay the events in log order. A conditional one takes effect only if the row still
             // has the version that its writer read.
-            order.sort_unstable_by_key(|row| offsets.value(*row));
             for row in order {
+                if let (Earlier::Lent(writes), Some(partitions)) = (&mut earlier, &partitions)
+                    && current.version != NO_ROW
+                {
+                    let partition = partitions.as_primitive::<UInt32Type>().value(row);
+                    let offset = Offset(offsets.value(row).cast_unsigned());
+                    let entry = match current.changed_by {
+                        Some(row) => [&current.version.to_le_bytes(), rows.get(row)].concat(),
+                        None => known.clone().unwrap_or_default(),
+                    };
+                    context.spend(entry.len())?;
+                    let key = replaced::key_of(PartitionNumber(partition), offset, key);
+                    writes.puts.push((key, entry));
+                }
                 let is_conditional = replaces.is_valid(row) && snapshot.is_null(row);
                 if takes_effect(is_conditional.then(|| replaces.value(row)), current.version) {
                     let is_deletion = deleted.is_valid(row) && deleted.as_boolean().value(row);
@@ -155,8 +192,10 @@ impl Upsert {
             // Store the outcome of the last event that took effect.
             let Some(row) = current.changed_by else { continue };
             let after = (current.version != NO_ROW).then(|| rows.get(row));
-            let entry = after.map(|row| [&current.version.to_le_bytes(), row].concat());
-            space.set(key.to_vec(), known.as_ref().map(Vec::len), entry);
+            if !matches!(earlier, Earlier::Borrowed(_)) {
+                let entry = after.map(|row| [&current.version.to_le_bytes(), row].concat());
+                space.set(key.to_vec(), known.as_ref().map(Vec::len), entry);
+            }
 
             // Retract the old row and insert the new one, unless they would cancel.
             let before = before.map(|(_, row)| row);
@@ -188,7 +227,7 @@ impl Upsert {
 }
 
 /// Splits an entry into the version and the row.
-fn decode(entry: &[u8]) -> Result<(i64, &[u8]), StorageError> {
+pub(super) fn decode(entry: &[u8]) -> Result<(i64, &[u8]), StorageError> {
     let malformed = || StorageError("the entry of a row is malformed".into());
     let (version, row) = entry.split_first_chunk().ok_or_else(malformed)?;
     Ok((i64::from_le_bytes(*version), row))

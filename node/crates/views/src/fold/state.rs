@@ -230,6 +230,21 @@ impl ViewState {
         self.deleted = deleted;
     }
 
+    /// Passes over the events before `offset`, as if they were deleted.
+    pub(crate) fn skip_to(&mut self, offset: Offset) {
+        self.row.counts.filtered += offset.0.saturating_sub(self.row.next.0);
+        self.row.next = self.row.next.max(offset);
+    }
+
+    /// Returns the key of each of some rows of [`Definition::group_schema`].
+    pub(crate) fn keys_of(&self, groups: &RecordBatch) -> Result<Vec<Vec<u8>>, FoldError> {
+        let columns = self.layout.order.iter().map(|group| Arc::clone(groups.column(*group)));
+        let (bytes, ends) =
+            self.layout.codec.encode_rows(&Vec::from_iter(columns), groups.num_rows())?;
+        let starts = std::iter::once(&0).chain(&ends);
+        Ok(starts.zip(&ends).map(|(start, end)| bytes[*start..*end].to_vec()).collect())
+    }
+
     fn fold_undeleted(
         &mut self,
         rows: &RecordBatch,

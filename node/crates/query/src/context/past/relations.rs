@@ -111,18 +111,27 @@ impl<'a> Relations<'a> {
             return Ok(());
         }
         let view = &self.pinned.views[name].current;
-        let compiled = self.compiled(view)?;
+        let mut compiled = self.compiled(view)?;
         let mut plan = compiled.plan.logical().clone();
         let mut stored = None;
 
-        let mut obstacle = if view.definition.has_state() { self.obstacle(view)? } else { None };
+        let has_past =
+            view.definition.has_state() || view.definition.options.declared_log().is_some();
+        let mut obstacle = if has_past { self.obstacle(view)? } else { None };
         if obstacle.is_none() && compiled.maintained.is_some() {
             let no_groups = Selection::none();
             let read =
                 self.context.host.read_view(view, &Freshness::Linearizable, &no_groups).await?;
             obstacle = (read.quarantined != 0).then(|| "its query fails on some events".into());
         }
-        match (obstacle, &compiled.dataflow, view.definition.options.change_log) {
+        if obstacle.is_some()
+            && let Some(rows) =
+                self.context.with_rows(view, &self.pinned.catalog, &self.pinned.views)?
+        {
+            compiled = rows.compiled;
+            plan = compiled.plan.logical().clone();
+        }
+        match (obstacle, &compiled.dataflow, view.definition.options.declared_log()) {
             (Some(_), Some(dataflow), Some(log)) => {
                 stored = Some(self.logged_rows(name, &compiled, dataflow, log).await?);
             }

@@ -40,6 +40,7 @@ use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable};
 use crate::statements::view::dataflow_audit;
 use crate::views::compile::CompiledView;
+use crate::views::compile::ReferencedView;
 use crate::views::expand::{self, Tables};
 use crate::views::fold::ties;
 use crate::views::window_rewrite;
@@ -111,6 +112,12 @@ pub(crate) async fn audit(context: &Context, name: &str) -> Result<QueryResult, 
         return Box::pin(dataflow_audit::audit_dataflow(context, &view, plan)).await;
     }
     let Some(maintained) = &compiled.maintained else {
+        let of = ReferencedView { view, compiled };
+        if let Ok(rows) = context.rows_companion(&of, &context.host.catalog(), &views)
+            && let Some(plan) = &rows.compiled.dataflow
+        {
+            return Box::pin(dataflow_audit::audit_dataflow(context, &rows.view, plan)).await;
+        }
         return Err(SqlError::invalid(format!(
             "\"{name}\" has no state of its own: it is computed at read time"
         )));

@@ -26,7 +26,7 @@ pub(crate) async fn set_history(
     let entry = views.get(&name).ok_or_else(|| unknown(&name, &views))?;
     let mut log = None;
     if let Some(history) = history {
-        if !newest(entry).options.dataflow {
+        if !context.can_store_rows(entry.next.as_ref().unwrap_or(&entry.current)) {
             return Err(SqlError::invalid(format!(
                 "view \"{name}\" must be built again to get a history: create or replace it as a \
                  materialized view WITH (history = '…')"
@@ -49,10 +49,22 @@ pub(super) async fn assign(
     let options = &mut definition.options;
     match &mut options.change_log {
         Some(log) => log.id = log_id(context, &definition.name, replaced).await?,
-        None => options.change_log = replaced.and_then(|entry| newest(entry).options.change_log),
+        None => {
+            options.change_log = replaced.and_then(|entry| newest(entry).options.declared_log())
+        }
     }
-    options.dataflow |= options.change_log.is_some();
+    let was_dataflow = replaced.is_some_and(|entry| newest(entry).options.dataflow);
+    options.dataflow |= options.change_log.is_some() && was_dataflow;
     Ok(())
+}
+
+/// Makes a definition equal to the one that it replaces, if that only has an implicit log besides.
+pub(super) fn keep_implicit(definition: &mut ViewDefinition, replaced: &ViewDefinition) {
+    let mut declared = replaced.clone();
+    declared.options.change_log = replaced.options.declared_log();
+    if *definition == declared {
+        definition.clone_from(replaced);
+    }
 }
 
 /// Refuses the names of the fields that a change has beside the view's columns.
@@ -68,9 +80,12 @@ pub(super) fn check_columns(schema: &Schema) -> Result<(), SqlError> {
 
 /// Returns the id of a view's log, or a new one if it has none.
 async fn log_id(context: &Context, name: &str, entry: Option<&ViewEntry>) -> Result<u64, SqlError> {
-    match entry.and_then(|entry| newest(entry).options.change_log) {
+    match entry.and_then(|entry| newest(entry).options.declared_log()) {
         Some(log) => Ok(log.id),
-        None => Ok(hash(&format!("{} {name}", context.cluster_time().await?.0))),
+        None => {
+            let now = context.cluster_time().await?.0;
+            Ok(hash(&format!("{now} {name}")) | ChangeLog::FIRST_DECLARED_ID)
+        }
     }
 }
 

@@ -3,14 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use alluvium_core::ids::ViewId;
 use alluvium_core::meta::holds::Inputs;
-use alluvium_core::meta::version::{ClusterVersionTooLow, DATAFLOW_HISTORY, TIME_IN_VIEWS};
+use alluvium_core::meta::version::{
+    ClusterVersionTooLow, DATAFLOW_HISTORY, SHARED_STATE, TIME_IN_VIEWS,
+};
 use alluvium_core::stream::StreamCatalog;
-use alluvium_core::view::{ViewCatalog, ViewDefinition};
+use alluvium_core::time::Time;
+use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_sql::error::SqlError;
 
 use crate::context::Context;
-use crate::views::compile::CompiledView;
+use crate::views::compile::{CompiledView, ReferencedView};
 use crate::views::dataflow::{clock, temporal};
 
 /// Compiles the definition of a new view.
@@ -24,18 +28,35 @@ pub(super) fn compile(
     views: &ViewCatalog,
     notices: &mut Vec<String>,
 ) -> Result<Arc<CompiledView>, SqlError> {
+    // A view that has computed its inputs itself may have a history that those lack.
+    let replaced = views.get(&definition.name).map(|entry| entry.current.id);
+    let has_history = |id| context.host.view_holds().is_some_and(|it| it.lost(id).is_some());
+    let may_layer =
+        SHARED_STATE <= context.host.cluster_version() && !replaced.is_some_and(has_history);
     let compile = |definition: &ViewDefinition| {
-        let compiled = context.compiler.compile(definition, streams, views)?;
+        let mut layered = definition.clone();
+        layered.options.layered = may_layer;
+        let compiled = context.compiler.compile(&layered, streams, views);
+        let compiled =
+            compiled.or_else(|_| context.compiler.compile(definition, streams, views))?;
         check_cluster_version(context, definition, &compiled, views)?;
         Ok::<_, SqlError>(compiled)
     };
+    let mut as_dataflow = definition.clone();
+    as_dataflow.options.dataflow = true;
+
+    // Indexes and a change log need stored rows.
     let compiled = compile(definition)?;
+    let has_rows = definition.options.needs_rows();
+    if has_rows
+        && compiled.dataflow.is_none()
+        && context.rows_companion(&on_trial(definition, &compiled), streams, views).is_err()
+    {
+        return compile(&as_dataflow);
+    }
     if !scans_at_each_read(definition, &compiled, views) {
         return Ok(compiled);
     }
-
-    let mut as_dataflow = definition.clone();
-    as_dataflow.options.dataflow = true;
     Ok(compile(&as_dataflow).unwrap_or_else(|error| {
         notices.push(format!(
             "view \"{}\" stores nothing, and reads the events below its plain views each time, \
@@ -44,6 +65,17 @@ pub(super) fn compile(
         ));
         compiled
     }))
+}
+
+/// Returns a view that is not in the catalog yet, so that its companions can be tried.
+pub(super) fn on_trial(
+    definition: &ViewDefinition,
+    compiled: &Arc<CompiledView>,
+) -> ReferencedView {
+    let definition = definition.clone();
+    let view =
+        View { id: ViewId(0), definition, created_at: Time::default(), lineage: None, plan: None };
+    ReferencedView { view: Arc::new(view), compiled: Arc::clone(compiled) }
 }
 
 /// Returns true for a materialized view that stores nothing and scans events. [`compile`] returns

@@ -16,6 +16,7 @@ mod readers;
 pub(crate) mod stored_plans;
 pub(crate) mod upgrade;
 
+use alluvium_core::ids::ViewId;
 use alluvium_core::index::IndexColumn;
 use alluvium_core::view::{Dialect, OnError, View, ViewCatalog, ViewDefinition};
 use alluvium_formats::sql::ddl::retention_text;
@@ -23,10 +24,8 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_sql::parser::view::{HistoryLoss, ViewStatement};
 use alluvium_sql::settings::UTC;
-use alluvium_sql::tree::Tree;
 use alluvium_views::plan::ViewPlan;
 use arrow::array::{ArrayRef, RecordBatch};
-use datafusion::logical_expr::LogicalPlan;
 
 use self::history::Succession;
 use crate::catalog::describe::describe_columns;
@@ -65,10 +64,15 @@ pub(crate) async fn run_view_statement(
             context.check_read(&name)?;
             let compiled = context.compiled_view(&name)?;
             let mut rows = compiled.explanation.clone();
-            add_state_sizes(context, &name, &mut rows);
             if let Some(entry) = context.host.views().get(&name) {
+                add_state_sizes(context, entry.current.id, &mut rows);
                 measures::explain(&entry.current, &mut rows);
                 dataflow_measures::explain(&entry.current, &compiled, &mut rows);
+                for (companion, _) in context.companions(&entry.current, false) {
+                    let mut stored = context.compiled_generation(&companion)?.explanation.clone();
+                    add_state_sizes(context, companion.id, &mut stored);
+                    rows.append(&mut stored);
+                }
             }
             Ok(QueryResult::of(explain(&rows)?, CommandTag::ExplainView))
         }
@@ -128,8 +132,11 @@ pub(crate) async fn create_view(
     definition.reads = compiled.reads.clone();
     definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
     definition.options.dataflow = compiled.dataflow.is_some();
+    definition.options.layered = compiled.dataflow.as_ref().is_some_and(|plan| plan.is_derived());
     if !maintenance::scans_at_each_read(&definition, &compiled, &views) {
-        done.notices.extend(cost_notice(&definition, &compiled)?);
+        let trial = maintenance::on_trial(&definition, &compiled);
+        let read = context.query_companion(&trial, &catalog, &views).unwrap_or(trial);
+        done.notices.extend(cost_notice(&definition, &read.compiled));
     }
     done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.growth_notice(&name)));
     done.notices.extend(maintenance::retention_notices(&definition, &compiled, &views));
@@ -139,6 +146,7 @@ pub(crate) async fn create_view(
         done.notices.push(outdated_notice(&name));
     }
     if let Some(entry) = there {
+        change_log::keep_implicit(&mut definition, &entry.current.definition);
         let known = context.compiler.compiled(&entry.current, &catalog, &views)?;
         let is_materialized = entry.current.definition.materialized;
         check_replaced(&definition, &compiled, is_materialized, &views)?;
@@ -299,13 +307,9 @@ async fn change(
 }
 
 /// Appends the size of its state to each operator of a dataflow that has some.
-fn add_state_sizes(context: &Context, name: &str, rows: &mut [ExplainRow]) {
-    let Some((entry, dataflows)) =
-        context.host.views().get(name).cloned().zip(context.host.dataflows())
-    else {
-        return;
-    };
-    let copies = dataflows.statuses(entry.current.id);
+fn add_state_sizes(context: &Context, view: ViewId, rows: &mut [ExplainRow]) {
+    let Some(dataflows) = context.host.dataflows() else { return };
+    let copies = dataflows.statuses(view);
     let steps = copies.iter().map(|(_, copy)| copy.progress.usage.len()).max().unwrap_or(0);
     for (node, row) in rows.iter_mut().enumerate().take(steps) {
         let usage = copies.iter().filter_map(|(_, copy)| copy.progress.usage.get(node));
@@ -345,25 +349,21 @@ pub(crate) fn describe_view(context: &Context, name: &str) -> Result<RecordBatch
 fn inherit_indexes(definition: &mut ViewDefinition, replaced: &View) {
     let options = &mut definition.options;
     options.indexes.extend_from_slice(&replaced.definition.options.indexes);
-    options.dataflow |= !options.indexes.is_empty();
+    options.dataflow |= !options.indexes.is_empty() && replaced.definition.options.dataflow;
 }
 
 /// Returns the warning for a materialized view that gets slower as it grows.
-fn cost_notice(view: &ViewDefinition, compiled: &CompiledView) -> Result<Option<String>, SqlError> {
+fn cost_notice(view: &ViewDefinition, compiled: &CompiledView) -> Option<String> {
     if let Some(dataflow) = &compiled.dataflow {
-        return Ok(dataflow.cost_notice(&view.name));
+        return dataflow.cost_notice(&view.name);
     }
-    let needs_all_rows = |node: &LogicalPlan| {
-        use LogicalPlan::{Aggregate, Distinct, Join, Limit, Window};
-        Ok(matches!(node, Aggregate(_) | Distinct(_) | Join(_) | Limit(_) | Window(_)))
-    };
-    Ok((view.materialized && compiled.plan.logical().exists(needs_all_rows)?).then(|| {
+    (view.materialized && compiled.combines_at_read()).then(|| {
         format!(
             "part of view \"{}\" is computed from all its groups at each read (see EXPLAIN VIEW); \
              WITH (dataflow = true) maintains that part too",
             view.name
         )
-    }))
+    })
 }
 
 /// Returns the warning for a view whose rows may never be sent as final.
@@ -472,7 +472,7 @@ fn show(views: &ViewCatalog, rights: &Rights) -> Result<RecordBatch, SqlError> {
         .add(
             "history",
             maybe(&|definition| {
-                definition.options.change_log.map(|log| retention_text(Some(log.history)))
+                definition.options.declared_log().map(|log| retention_text(Some(log.history)))
             }),
         )
         .build()

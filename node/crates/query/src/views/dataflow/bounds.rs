@@ -86,7 +86,7 @@ impl Bounds {
         };
         let is_finite = match &node.operator {
             Operator::Source(_) => false,
-            Operator::Upsert(_) => true,
+            Operator::Upsert(_) | Operator::Input | Operator::Fold(_) => true,
             _ => inputs.iter().all(|input| input.is_finite),
         };
         let bound = if is_finite { StateBound::Input } else { StateBound::Nothing };
@@ -95,8 +95,9 @@ impl Bounds {
             Operator::Filter(_) => (inputs[0].coalesced.clone(), inputs[0].as_of_keys.clone()),
             _ => (Vec::new(), Vec::new()),
         };
-        let is_constant = !matches!(node.operator, Operator::Source(_) | Operator::Timer(_))
-            && inputs.iter().all(|input| input.is_constant);
+        let is_constant =
+            !matches!(node.operator, Operator::Source(_) | Operator::Input | Operator::Timer(_))
+                && inputs.iter().all(|input| input.is_constant);
         self.nodes.push(NodeBounds {
             lags,
             coalesced,

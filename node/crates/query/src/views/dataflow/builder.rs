@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
-use alluvium_dataflow::plan::{Note, Scan};
+use alluvium_dataflow::plan::{Layers, Note, Scan};
 use alluvium_dialect::original::scalar_subquery::has_subquery;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Node, NodeId, Operator, SortKey, nullable};
@@ -43,6 +43,7 @@ pub(super) struct Builder<'a> {
     pub notes: Vec<Note>,
     pub streams: Vec<Arc<Stream>>,
     pub scans: Vec<Scan>,
+    pub layers: Layers,
     /// The subplans that have a node. One that occurs twice, such as a CTE, is maintained once.
     pub lowered: HashMap<LogicalPlan, Edge>,
     /// What the fingerprint needs and the graph cannot tell: the expressions of the operators and
@@ -70,6 +71,7 @@ impl<'a> Builder<'a> {
             notes,
             streams,
             scans,
+            layers: Layers::default(),
             lowered,
             description,
             has_shards,

@@ -82,6 +82,15 @@ impl Builder<'_> {
     fn scan(&mut self, scan: &TableScan) -> Result<Edge, SqlError> {
         let all = || (0..scan.projected_schema.fields().len()).collect();
         let columns: Vec<usize> = scan.projection.clone().unwrap_or_else(all);
+        match stands_for(scan).map(|(kind, _)| kind) {
+            Some(PlaceholderKind::Input(source)) => {
+                return self.input(source, columns, scan.projected_schema.fields());
+            }
+            Some(PlaceholderKind::Fold(fold)) => {
+                return self.groups(&fold, &columns, scan.projected_schema.fields());
+            }
+            _ => {}
+        }
         if let Some((PlaceholderKind::View(name), _)) = stands_for(scan) {
             let fields = scan.projected_schema.fields();
             return match self.part_rows(&name, &columns, fields)? {

@@ -6,7 +6,7 @@
 //! `as_of_ahead`) derives what the horizon frees, and `horizon`, `sessions` and `repeats` plan what
 //! only a view with one has. `temporal` has the joins with `FOR SYSTEM_TIME AS OF`. `stored` keeps
 //! the optimized plan for the catalog, and is the entry. `measures` and `parts` plan a generation
-//! that inherits the state of another.
+//! that inherits the state of another. `inputs` has the operators that read other views.
 
 mod added_columns;
 mod aggregates;
@@ -19,6 +19,7 @@ mod canonical;
 pub(crate) mod clock;
 mod horizon;
 pub(super) mod inline;
+mod inputs;
 mod joins;
 mod lags;
 mod lower;
@@ -197,7 +198,7 @@ impl Builder<'_> {
     ) -> Result<DataflowPlan, SqlError> {
         let output = Output::new(&result.schema, &result.order).map_err(unstorable)?;
         let (expiry, bounds) = self.expiry(&result, options)?;
-        let Builder { nodes, notes, streams, scans, description, .. } = self;
+        let Builder { nodes, notes, streams, scans, description, layers, .. } = self;
         let graph = Graph { nodes, output, indexes, expiry };
         let ids = list(scans.iter().map(|scan| streams[scan.stream].id.0));
         let fingerprint = hash(&format!("{}|{ids}|{description}", graph.description()));
@@ -220,6 +221,7 @@ impl Builder<'_> {
             shard: 0,
             others: None,
             heritage: None,
+            layers,
         })
     }
 }

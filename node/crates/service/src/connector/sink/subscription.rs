@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 
-use crate::change_log::subscribe_to_view;
+use crate::change_log::{log_of, subscribe_with_log};
 use crate::connector::task::{Result, Task};
 use crate::view::{Begin, Subscribe, SubscriptionMessage, ViewAccessError};
 
@@ -18,7 +18,15 @@ pub(super) async fn with_changes<F: Future<Output = Result<()>>>(
     let request = Subscribe { view: task.link.local.clone(), condition: String::new(), from };
     let (sender, messages) = mpsc::channel(4);
     let subscription = async {
-        subscribe_to_view(&task.node, &request, &[], None, sender).await;
+        subscribe_with_log(
+            &task.node,
+            log_of(&task.node, &request.view),
+            &request,
+            &[],
+            None,
+            sender,
+        )
+        .await;
         // Its last message says why it has ended.
         std::future::pending().await
     };

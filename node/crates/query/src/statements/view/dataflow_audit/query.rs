@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use alluvium_core::view::View;
-use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_dataflow::plan::{DataflowPlan, Input};
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::parser::tag::CommandTag;
 use arrow::datatypes::SchemaRef;
@@ -65,7 +65,11 @@ impl<'a> QueryAudit<'a> {
             return Ok(Outcome::NotCompared("a query cannot read earlier rows of a table".into()));
         }
         let (streams, views) = self.context.host.catalogs();
-        let reference = Reference::of(self.view, &self.context.compiler, &streams, &views)?;
+        let compiled = self.context.compiled_generation(self.view)?;
+        let reference = match compiled.plan.part().filter(|_| self.dataflow.is_derived()) {
+            Some(over_inputs) => Reference::new(over_inputs.clone())?,
+            None => Reference::of(self.view, &self.context.compiler, &streams, &views)?,
+        };
         let fields = self.dataflow.graph.output.schema().fields();
 
         // The query as written would fail on the rows that the dataflow omits.
@@ -123,6 +127,10 @@ impl<'a> QueryAudit<'a> {
                 planning.dataflows.push(Arc::new(context.rows_table(stream)?));
             }
         }
+        for Input { source, .. } in &self.dataflow.layers.inputs {
+            let rows = RowsTable::new(Arc::clone(&source.view), Arc::clone(&source.plan));
+            planning.dataflows.push(Arc::new(rows));
+        }
         let computed = self.bind(query, &pinned, &planning.dataflows)?;
         let mut stored = RowsTable::new(Arc::clone(self.view), Arc::clone(self.dataflow));
         stored.time = Some(Arc::clone(time));
@@ -163,6 +171,9 @@ impl<'a> QueryAudit<'a> {
         let provide = |name: &str, shown: &SchemaRef| {
             let found = pinned.pins.iter().find(|(stream, _)| stream.definition.name == name);
             let Some((stream, pins)) = found else {
+                if let Some(input) = tables.iter().find(|rows| rows.view.definition.name == name) {
+                    return Ok(Arc::clone(input) as Arc<dyn TableProvider>);
+                }
                 // The optimizer has found that the result does not depend on this stream.
                 let table = EmptyTable::new(Arc::clone(shown));
                 return Ok(Arc::new(table) as Arc<dyn TableProvider>);

@@ -60,6 +60,11 @@ impl Reference {
             let below = compiler.compiled(&view, streams, views)?;
             Ok(Inlined { view, query: below.plan.query().clone(), is_outdated: below.is_outdated })
         })?;
+        Reference::new(query)
+    }
+
+    /// Takes a query that reads only streams and the inputs of a dataflow.
+    pub(crate) fn new(query: LogicalPlan) -> Result<Reference, SqlError> {
         let time = SharedTime::default();
         Ok(Reference { query: clock::bind(query, &time)?, time })
     }

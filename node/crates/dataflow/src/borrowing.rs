@@ -1,0 +1,284 @@
+//! Lets a view use the rows of a table's own copy instead of storing them (ADR 0026).
+//!
+//! A view stores the rows of a table only to retract them. Once it has caught up, it *borrows* the
+//! rows that events replace from the table's copy, and deletes its own. If that copy cannot supply
+//! them, the view replays the table's log to store them again. Neither changes its result.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_core::ids::{Offset, ViewId};
+use alluvium_core::meta::version::SHARED_STATE;
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::view::View;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{
+    Operator, Progress, Replaced, StepError, StorageError, Upsert, Writes,
+};
+
+use crate::advance::{Stepper, WriteGuard};
+use crate::copies::{DataflowCopy, blocking};
+use crate::maintainer::{Maintainer, changed};
+use crate::permits::StepKind;
+use crate::pins::PartitionPin;
+use crate::plan::DataflowPlan;
+use crate::ranges::{Pins, Ranges};
+use crate::step_size::StepSize;
+
+/// The time without a step after which a view stops waiting for its table. The table may itself
+/// wait for the statement that waits for the view.
+const STALL_TOLERATED: Duration = Duration::from_secs(5);
+
+/// The longest wait for the lock of a table when a view asks to borrow. It asks again later.
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(100);
+
+/// A node that makes rows of the events of a table.
+#[derive(Clone)]
+pub(crate) struct TableNode {
+    pub node: u16,
+    pub scan: usize,
+    pub table: Arc<Stream>,
+}
+
+/// The copy of a table from which a node borrows.
+#[derive(Clone)]
+pub(crate) struct Lender {
+    pub to: TableNode,
+    plan: Arc<DataflowPlan>,
+    copy: Arc<DataflowCopy>,
+    clear_count: u64,
+}
+
+impl DataflowPlan {
+    pub(crate) fn table_nodes(&self) -> impl Iterator<Item = TableNode> {
+        let nodes = &self.graph.nodes;
+        (0..).zip(nodes).filter_map(|(id, node)| {
+            let Operator::Upsert(_) = node.operator else { return None };
+            let Operator::Source(scan) = nodes[node.inputs[0]].operator else { return None };
+            let table = Arc::clone(&self.streams[self.scans[scan].stream]);
+            Some(TableNode { node: id, scan, table })
+        })
+    }
+
+    fn upsert_at(&self, node: u16) -> &Upsert {
+        match &self.graph.nodes[usize::from(node)].operator {
+            Operator::Upsert(upsert) => upsert,
+            _ => unreachable!("a table's node has this operator"),
+        }
+    }
+}
+
+/// Returns true if a table with this progress has the rows that the events of `pins` replace.
+fn has_replaced(table: &Progress, pins: &[PartitionPin]) -> bool {
+    let Some(Frontier(from)) = &table.links.replaced_from else { return false };
+    let is_kept = |pin: &PartitionPin| from.get(&pin.partition).is_some_and(|it| *it <= pin.start);
+    pins.iter().all(|pin| pin.end <= pin.start || is_kept(pin))
+}
+
+/// Reads the rows that the events of a step of `plan` replace. Blocks.
+pub(crate) fn borrow(
+    plan: &DataflowPlan,
+    requests: &[(Lender, Vec<PartitionPin>)],
+    bytes_max: usize,
+) -> Result<BTreeMap<u16, Replaced>, StepError> {
+    let mut replaced = BTreeMap::new();
+    for (lender, pins) in requests {
+        let gone = || StorageError("its table has just been built again; try again".into());
+        let table = lender.plan.upsert_at(lender.plan.table_nodes().next().ok_or_else(gone)?.node);
+        let ranges = pins.iter().filter(|pin| pin.start < pin.end);
+        let ranges = Vec::from_iter(ranges.map(|pin| (pin.partition, pin.start..pin.end)));
+        let own = plan.upsert_at(lender.to.node);
+        let rows = own.borrow(table, &*lender.copy.store, &ranges, bytes_max)?;
+
+        // The table is not locked. Its status changes before it deletes anything.
+        let status = lender.copy.status.lock();
+        if status.clear_count != lender.clear_count || !has_replaced(&status.progress, pins) {
+            return Err(gone().into());
+        }
+        replaced.insert(lender.to.node, rows);
+    }
+    Ok(replaced)
+}
+
+impl Stepper<'_> {
+    /// Advances the tables from which an open state borrows over `pins`, and returns them. A node
+    /// whose table cannot lend stores its rows again.
+    pub(crate) async fn lenders(
+        &self,
+        mut state: WriteGuard,
+        pins: &Pins,
+    ) -> Result<(WriteGuard, Vec<Lender>), SqlError> {
+        let mut lenders = Vec::new();
+        for to in Vec::from_iter(self.plan.table_nodes()) {
+            let progress = state.progress.as_ref().ok_or_else(|| changed(self.view))?;
+            if !progress.links.borrowing.contains(&to.node) {
+                continue;
+            }
+            let inherited = self.beyond_inherited(to.scan, pins, progress);
+            let mut unread = inherited.as_ref().unwrap_or(pins)[&to.table.id].1.clone();
+            for pin in &mut unread {
+                pin.start = pin.start.max(progress.next(to.table.id, pin.partition));
+            }
+            if unread.iter().all(|pin| pin.end <= pin.start) {
+                continue;
+            }
+            match self.lender(&to, &unread, pins).await? {
+                Some(lender) => lenders.push(lender),
+                None => state = self.store_again(state, &to, &unread, pins).await?,
+            }
+        }
+        Ok((state, lenders))
+    }
+
+    async fn lender(
+        &self,
+        to: &TableNode,
+        unread: &[PartitionPin],
+        pins: &Pins,
+    ) -> Result<Option<Lender>, SqlError> {
+        let view = View::of_table(&to.table);
+        let plan = self.host.plan_of(&view)?;
+        if plan.streams[0].definition.schema.version() != to.table.definition.schema.version() {
+            return Err(changed(self.view));
+        }
+        let copy = self.dataflows.copy(view.id, 0);
+        let maintainer = Maintainer { host: self.host, time: None, closed: None };
+        let mut reach = maintainer.reach_boxed(&view, &plan, pins);
+        let position = || copy.status.lock().progress.frontiers.clone();
+        let held = loop {
+            let before = position();
+            match tokio::time::timeout(STALL_TOLERATED, &mut reach).await {
+                Ok(reached) => break reached.ok(),
+                Err(_) if before == position() => break None,
+                Err(_) => {}
+            }
+        };
+        drop(reach);
+        let can_lend = |held: &_| has_replaced(held, unread);
+        let held = held.filter(|held| held.progress.as_ref().is_some_and(can_lend));
+        let clear_count = held.map(|held| held.status().clear_count);
+        Ok(clear_count.map(|clear_count| Lender { to: to.clone(), plan, copy, clear_count }))
+    }
+
+    /// Stores the rows that a table had before the events that are `unread`, and stops borrowing.
+    async fn store_again(
+        &self,
+        mut state: WriteGuard,
+        to: &TableNode,
+        unread: &[PartitionPin],
+        pins: &Pins,
+    ) -> Result<WriteGuard, SqlError> {
+        let TableNode { node, scan, ref table } = *to;
+        state = blocking(move || state.delete_entries(node, usize::MAX).map(|()| state)).await??;
+        let (stream, whole) = &pins[&table.id];
+        let mut position = Progress::default();
+        let mut size = StepSize::new(self.dataflows.step_events_max);
+        loop {
+            // The events of a snapshot can lie among the unread ones.
+            let mut read = whole.clone();
+            for (pin, unread) in read.iter_mut().zip(unread) {
+                let needs_snapshot = position.next(table.id, pin.partition) < pin.start
+                    || position.loading.contains_key(&(table.id, pin.partition));
+                if !needs_snapshot {
+                    pin.end = unread.start;
+                }
+            }
+            let mut next = position.clone();
+            let read = Pins::from([(table.id, (Arc::clone(stream), read))]);
+            let mut ranges = Ranges::next(&mut next, read, size.events_max)?;
+            ranges.scans = Some(vec![scan]);
+            if ranges.count == 0 {
+                break;
+            }
+
+            let kind = if size.is_smallest { StepKind::Oversized } else { StepKind::View };
+            let permit = self.dataflows.steps.acquire(kind).await?;
+            let mut bytes_left = if size.is_smallest { usize::MAX } else { permit.bytes / 2 };
+            let Some(events) = self.events(&ranges, &mut next, &mut bytes_left).await? else {
+                size.shrink(ranges.count, false);
+                continue;
+            };
+            let limits = self.limits(&state, size, ranges.count, usize::MAX);
+            let plan = Arc::clone(self.plan);
+            let store = move || {
+                state.amend(|stored, progress| {
+                    let usage = &mut progress.usage[usize::from(node)];
+                    plan.upsert_at(node).store_again(&events[scan], stored, node, usage, &limits)
+                })?;
+                drop(permit);
+                Ok::<_, SqlError>(state)
+            };
+            state = blocking(store).await??;
+            size.grow();
+            position = next;
+        }
+        set_borrowing(state, node, false).await
+    }
+
+    /// Lets the nodes of a view that has caught up borrow, and deletes a slice of their own rows.
+    pub(crate) async fn begin_borrowing(
+        &self,
+        mut state: WriteGuard,
+    ) -> Result<WriteGuard, SqlError> {
+        if self.plan.is_table || self.host.cluster_version() < SHARED_STATE {
+            return Ok(state);
+        }
+        for TableNode { node, table, .. } in Vec::from_iter(self.plan.table_nodes()) {
+            state.status().tables.insert(node, table.id);
+            let progress = state.progress.as_ref().ok_or_else(|| changed(self.view))?;
+            let has_rows = progress.usage[usize::from(node)].entries != 0;
+            if !progress.links.borrowing.contains(&node) {
+                let Some(from) = self.ask_to_lend(&table).await? else { continue };
+                let is_passed =
+                    |(partition, from): (&_, &Offset)| *from <= progress.next(table.id, *partition);
+                if !from.0.iter().all(is_passed) {
+                    continue;
+                }
+                state = set_borrowing(state, node, true).await?;
+            }
+            if has_rows {
+                state = blocking(move || state.delete_entries(node, 1).map(|()| state)).await??;
+            }
+        }
+        Ok(state)
+    }
+
+    /// Makes a table keep its replaced rows, and returns the offsets from which it has them.
+    async fn ask_to_lend(&self, table: &Stream) -> Result<Option<Frontier>, SqlError> {
+        let Some(copy) = self.dataflows.existing_copy(ViewId::of_table(table.id)) else {
+            return Ok(None);
+        };
+        let locked = tokio::time::timeout(LOCK_WAIT_MAX, Arc::clone(&copy.state).write_owned());
+        let Some(mut state) = locked.await.ok().filter(|state| state.is_readable) else {
+            return Ok(None);
+        };
+        let id = table.id;
+        let ask = move || {
+            state.amend(|_, progress| {
+                let present = progress.frontiers.get(&id).cloned();
+                progress.links.replaced_from = progress.links.replaced_from.take().or(present);
+                Ok(Writes::default())
+            })?;
+            Ok(state.progress.as_ref().and_then(|it| it.links.replaced_from.clone()))
+        };
+        blocking(ask).await?
+    }
+}
+
+async fn set_borrowing(
+    mut state: WriteGuard,
+    node: u16,
+    borrows: bool,
+) -> Result<WriteGuard, SqlError> {
+    let set = move || {
+        state.cache = None;
+        state.amend(|_, progress| {
+            progress.links.borrowing.remove(&node);
+            progress.links.borrowing.extend(borrows.then_some(node));
+            Ok(Writes::default())
+        })?;
+        Ok(state)
+    };
+    blocking(set).await?
+}

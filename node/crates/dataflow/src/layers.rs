@@ -1,0 +1,174 @@
+//! Advances a view together with the views whose changes it reads (ADR 0026).
+//!
+//! A reader is right only if all its inputs stand at one cut. All copies below it are therefore
+//! locked, a cut is chosen that none has passed, and they advance to it from the bottom up. An
+//! input is unlocked once its readers know how far to read its journal, so a slow reader does not
+//! hold it up.
+//!
+//! Everyone locks views in [`Upstream::lock_order`], and tables after those.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use alluvium_core::ids::ViewId;
+use alluvium_core::view::View;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{Progress, Seed};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use crate::advance::WriteGuard;
+use crate::maintainer::{Maintainer, changed};
+use crate::plan::{DataflowPlan, Upstream};
+use crate::ranges::Pins;
+use crate::request::merge;
+
+/// The interval at which a wait for locks checks that their order still holds.
+const ORDER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A copy that is locked.
+pub struct Locked {
+    /// Its view and plan.
+    pub of: Upstream,
+    /// The lock.
+    pub state: WriteGuard,
+    /// True if the caller needs the lock back.
+    pub is_kept: bool,
+}
+
+impl Upstream {
+    /// Returns the place of the copy in the order of locks. Readers come before their inputs.
+    #[must_use]
+    pub fn lock_order(&self) -> (Reverse<usize>, ViewId) {
+        (Reverse(self.plan.layers.depth), self.view.id)
+    }
+}
+
+impl Maintainer<'_> {
+    /// Advances a locked copy with this progress to a cut that includes `known`.
+    pub async fn advance_beyond(
+        &self,
+        view: &View,
+        plan: &Arc<DataflowPlan>,
+        (state, progress): (WriteGuard, Progress),
+        known: &Pins,
+    ) -> Result<WriteGuard, SqlError> {
+        if plan.is_derived() {
+            let mut states = self.advance_derived(view, plan, vec![state], known).await?;
+            return states.pop().ok_or_else(|| changed(view));
+        }
+        let pins = self.pin_beyond(plan, &progress, known).await?;
+        self.advance(view, plan, state, &pins).await
+    }
+
+    /// Advances open states of one [derived](DataflowPlan::is_derived) view to the same cut, which
+    /// includes `known`. Returns them in their order.
+    pub fn advance_derived<'a>(
+        &'a self,
+        view: &'a View,
+        plan: &'a Arc<DataflowPlan>,
+        states: Vec<WriteGuard>,
+        known: &'a Pins,
+    ) -> BoxFuture<'a, Result<Vec<WriteGuard>, SqlError>> {
+        let own = Upstream { view: Arc::new(view.clone()), plan: Arc::clone(plan) };
+        async move {
+            // A seed can be older than the rows that it replaces, which must not go back.
+            let mut floor = Progress::default();
+            let mut locked = Vec::new();
+            for mut state in states {
+                state.progress.iter().for_each(|it| merge(&mut floor.frontiers, &it.frontiers));
+                state = self.stepper(view, plan)?.seed_if_due(state, known).await?;
+                state.progress.iter().for_each(|it| merge(&mut floor.frontiers, &it.frontiers));
+                locked.push(Locked { of: own.clone(), state, is_kept: true });
+            }
+
+            // Long backfills come first, while no other input is locked.
+            let below = &plan.layers.below;
+            let lock_all = async {
+                for Upstream { view, plan } in below.iter().rev() {
+                    if !self.host.copies()?.is_near(view.id, plan, known) {
+                        self.reach(view, plan, known).await?;
+                    }
+                }
+                for of in below {
+                    let (state, progress) = self.lock(&of.view, &of.plan).await?;
+                    merge(&mut floor.frontiers, &progress.frontiers);
+                    locked.push(Locked { of: of.clone(), state, is_kept: false });
+                }
+                Ok(())
+            };
+            let all = [std::slice::from_ref(&own), below].concat();
+            self.while_ordered(&all, lock_all).await?;
+            let pins = self.pin_beyond(plan, &floor, known).await?;
+            self.advance_together(locked, &pins).await
+        }
+        .boxed()
+    }
+
+    /// Runs `locking`, which locks these copies in order. Fails if a replacement changes that order
+    /// meanwhile, because another statement may then wait for this one.
+    pub async fn while_ordered<T>(
+        &self,
+        copies: &[Upstream],
+        locking: impl Future<Output = Result<T, SqlError>>,
+    ) -> Result<T, SqlError> {
+        let mut locking = Box::pin(locking);
+        loop {
+            if let Ok(outcome) = tokio::time::timeout(ORDER_CHECK_INTERVAL, &mut locking).await {
+                return outcome;
+            }
+            for Upstream { view, plan } in copies {
+                if self.host.plan_of(view)?.layers.depth != plan.layers.depth {
+                    return Err(changed(view));
+                }
+            }
+        }
+    }
+
+    /// Advances copies to exactly `pins` and to one time. They are in the order of their locks, and
+    /// include all their inputs. Returns the locks that are kept, in the same order.
+    pub async fn advance_together(
+        &self,
+        mut waiting: Vec<Locked>,
+        pins: &Pins,
+    ) -> Result<Vec<WriteGuard>, SqlError> {
+        let time = Some(self.time.unwrap_or(self.host.copies()?.wall_time()));
+        let maintainer = Maintainer { time, ..*self };
+        let mut advanced: BTreeMap<usize, Locked> = BTreeMap::new();
+        while let Some(Locked { of, mut state, is_kept }) = waiting.pop() {
+            if !of.plan.layers.inputs.is_empty() {
+                let stepper = maintainer.stepper(&of.view, &of.plan)?;
+                state = Box::pin(stepper.aim(state, &mut advanced)).await?;
+            }
+            let inputs = waiting.iter().flat_map(|reader| &reader.of.plan.layers.inputs);
+            let needed = BTreeSet::from_iter(inputs.map(|input| input.source.view.id));
+            advanced.retain(|_, copy| copy.is_kept || needed.contains(&copy.of.view.id));
+
+            state = maintainer.advance(&of.view, &of.plan, state, pins).await?;
+            advanced.insert(waiting.len(), Locked { of, state, is_kept });
+        }
+        Ok(advanced.into_values().filter(|copy| copy.is_kept).map(|copy| copy.state).collect())
+    }
+
+    /// Returns false if the rows of a derived copy are outdated although its frontiers may not be:
+    /// a view below it was replaced, or has an erasure.
+    pub fn follows_inputs(&self, plan: &DataflowPlan, progress: &Progress) -> bool {
+        let Ok(dataflows) = self.host.copies() else { return false };
+        let follows = |plan: &DataflowPlan, progress: &Progress| {
+            let is_seeded = plan.layers.fold.is_none() || progress.links.seed == Seed::Running;
+            is_seeded
+                && plan.layers.inputs.iter().all(|input| {
+                    progress.links.inputs.get(&input.node).is_some_and(|position| {
+                        position.view == input.source.view.id && dataflows.has_entries(position)
+                    })
+                })
+        };
+        follows(plan, progress)
+            && plan.layers.below.iter().all(|Upstream { view, plan }| {
+                let progress = dataflows.inspect(view.id, |status| status.progress.clone());
+                progress.is_some_and(|it| self.has_erased(view, &it) && follows(plan, &it))
+            })
+    }
+}

@@ -1,0 +1,204 @@
+//! Decides when a view that is no dataflow is read from a [companion](View::companion).
+//!
+//! A lookup or subscription that the view's groups cannot serve always is. A query is only while
+//! this node's copy is current, and otherwise computes the same rows itself.
+
+use std::sync::Arc;
+
+use alluvium_core::ids::ViewId;
+use alluvium_core::meta::version::SHARED_STATE;
+use alluvium_core::stream::StreamCatalog;
+use alluvium_core::view::{Companion, View, ViewCatalog};
+use alluvium_dataflow::copies::CopyStatus;
+use alluvium_dataflow::ranges::Pins;
+use alluvium_sql::error::SqlError;
+
+use super::{Context, Pinned};
+use crate::host::{quarantine_notice, quarantined_rows_notice};
+use crate::views::compile::ReferencedView;
+use crate::views::dataflow::read::table::RowsTable;
+
+/// The number of rows from which a companion is quicker to read than they are to rank or combine.
+pub const COMPANION_ROWS_MIN: usize = 20_000;
+
+impl Context {
+    /// Returns the companion that has the rows of a materialized view, for its lookups,
+    /// subscriptions, indexes and change log.
+    pub(crate) fn rows_companion(
+        &self,
+        of: &ReferencedView,
+        streams: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Result<ReferencedView, SqlError> {
+        let definition = &of.view.definition;
+        if self.host.cluster_version() < SHARED_STATE
+            || !definition.materialized
+            || definition.options.emit_final_after.is_some()
+        {
+            return Err(SqlError::unsupported("the rows of the view cannot be stored beside it"));
+        }
+        self.compiler.companion(of, Companion::Rows, streams, views)
+    }
+
+    /// Returns true if a generation can get indexes and a change log as it is.
+    pub(crate) fn can_store_rows(&self, view: &View) -> bool {
+        let (streams, views) = self.host.catalogs();
+        let has_companion = |of| self.rows_companion(&of, &streams, &views).is_ok();
+        view.definition.options.dataflow
+            || self.referenced(view, &streams, &views).is_some_and(has_companion)
+    }
+
+    /// Returns the dataflow from which lookups and subscriptions read a view, unless they read the
+    /// groups of its fold or cannot read it at all.
+    pub(crate) fn with_rows(
+        &self,
+        view: &Arc<View>,
+        streams: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Result<Option<ReferencedView>, SqlError> {
+        let options = &view.definition.options;
+        let own = self.compiler.referenced(view, streams, views);
+        if options.dataflow {
+            return own.map(Some);
+        }
+        let has_rows = options.needs_rows();
+        let own = own.ok().filter(|own| has_rows || own.compiled.plan.rows().is_none());
+        let companion = own.and_then(|own| self.rows_companion(&own, streams, views).ok());
+        if let Some((companion, dataflows)) = companion.as_ref().zip(self.host.dataflows()) {
+            dataflows.record_read(companion.view.id, 0);
+        }
+        Ok(companion)
+    }
+
+    /// Returns the companion that can spare a query of a view its work.
+    pub(crate) fn query_companion(
+        &self,
+        of: &ReferencedView,
+        streams: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Option<ReferencedView> {
+        let ReferencedView { view, compiled } = of;
+        if compiled.dataflow.is_some() || self.host.cluster_version() < SHARED_STATE {
+            return None;
+        }
+        if !view.definition.options.indexes.is_empty() {
+            return self.rows_companion(of, streams, views).ok();
+        }
+        let has_work =
+            compiled.ranks_at_read() || view.definition.materialized && compiled.combines_at_read();
+        has_work.then(|| self.compiler.cheap_companion(of, streams, views)).flatten()
+    }
+
+    /// Returns the [`Context::query_companion`] if this node has a copy that a query may read.
+    pub(super) fn built_companion(
+        &self,
+        of: &ReferencedView,
+        streams: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Option<ReferencedView> {
+        if !self.has_built_companion(of.view.id) {
+            return None;
+        }
+        let companion = self.query_companion(of, streams, views)?;
+        let plan = companion.compiled.dataflow.as_ref()?;
+        let dataflows = self.host.dataflows()?;
+        dataflows.record_read(companion.view.id, 0);
+        let progress = dataflows.inspect(companion.view.id, |status| status.progress.clone())?;
+
+        // A query fails on a row that a companion leaves out.
+        let ids = plan.layers.below.iter().map(|below| below.view.id).chain([companion.view.id]);
+        let is_whole = |status: &CopyStatus| status.progress.quarantined == 0;
+        let mut companions = ids.filter(|id| id.companion().is_some());
+        let is_usable = companions.all(|id| dataflows.inspect(id, is_whole) == Some(true))
+            && progress.fingerprint == plan.fingerprint
+            && self.maintainer().follows_inputs(plan, &progress);
+        is_usable.then_some(companion)
+    }
+
+    /// Returns true if this node has built some companion of a generation.
+    pub(super) fn has_built_companion(&self, view: ViewId) -> bool {
+        let Some(dataflows) = self.host.dataflows() else { return false };
+        let mut kinds = [Companion::Rows, Companion::Ranked].into_iter();
+        kinds.any(|kind| dataflows.is_built(view.with_companion(kind), 0))
+    }
+
+    /// Returns true if a statement would wait long for one of its companions.
+    pub(super) fn has_lagging_companion(&self, pinned: &Pinned) -> bool {
+        let mut companions = pinned.named.iter().filter(|it| it.view.id.companion().is_some());
+        companions.any(|ReferencedView { view, compiled }| {
+            let pins: Pins = pinned.pins.iter().map(|it| (it.0.id, it.clone())).collect();
+            let both = self.host.dataflows().zip(compiled.dataflow.as_ref());
+            both.is_none_or(|(dataflows, plan)| !dataflows.is_near(view.id, plan, &pins))
+        })
+    }
+
+    /// Lets this node build the companions of the views that a query has computed from `rows`.
+    pub(super) fn request_companions(&self, named: &[ReferencedView], rows: usize) {
+        let Some(dataflows) = self.host.dataflows().filter(|_| COMPANION_ROWS_MIN <= rows) else {
+            return;
+        };
+        let (streams, views) = self.host.catalogs();
+        for known in named {
+            if let Some(of) = self.referenced(&known.view, &streams, &views)
+                && let Some(companion) = self.query_companion(&of, &streams, &views)
+            {
+                dataflows.request(companion.view.id);
+            }
+        }
+    }
+
+    /// Returns the companions that this node maintains for a generation: those that it has, and
+    /// those that the view needs, which are marked true. `is_large` says whether the view reads at
+    /// least [`COMPANION_ROWS_MIN`] groups or rows.
+    pub(crate) fn companions(&self, view: &Arc<View>, is_large: bool) -> Vec<(Arc<View>, bool)> {
+        let (streams, views) = self.host.catalogs();
+        let Some(of) = self.referenced(view, &streams, &views) else { return Vec::new() };
+        let options = &view.definition.options;
+        let is_ranked = is_large && view.definition.materialized && of.compiled.ranks_at_read();
+        let ranked = is_ranked.then(|| self.query_companion(&of, &streams, &views)).flatten();
+        let has_rows = options.needs_rows();
+
+        let mut companions = Vec::new();
+        for kind in [Companion::Rows, Companion::Ranked] {
+            let id = view.id.with_companion(kind);
+            let is_needed = has_rows && kind == Companion::Rows
+                || ranked.as_ref().is_some_and(|ranked| ranked.view.id == id);
+            let exists = self.host.dataflows().is_some_and(|it| it.existing_copy(id).is_some());
+            if (is_needed || exists)
+                && let Ok(companion) = self.compiler.companion(&of, kind, &streams, &views)
+            {
+                companions.push((companion.view, is_needed));
+            }
+        }
+        companions
+    }
+
+    /// Returns the notices about what the folds and views below some stored rows leave out.
+    pub(super) fn input_notices(&self, rows: &RowsTable) -> Vec<String> {
+        let mut notices = Vec::new();
+        let Some(dataflows) = self.host.dataflows().filter(|_| rows.plan.is_derived()) else {
+            return notices;
+        };
+        for view in rows.plan.layers.below.iter().map(|below| &below.view).chain([&rows.view]) {
+            let name = &view.definition.name;
+            dataflows.inspect(view.id, |CopyStatus { progress, .. }| {
+                notices.extend(quarantine_notice(name, progress.links.omitted_events));
+                let of_rows = quarantined_rows_notice(name, progress.quarantined);
+                notices.extend(of_rows.filter(|_| view.id != rows.view.id));
+            });
+        }
+        notices
+    }
+
+    /// Compiles a generation as the catalog now has it.
+    fn referenced(
+        &self,
+        view: &View,
+        streams: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Option<ReferencedView> {
+        let entry = views.get(&view.definition.name)?;
+        let view = entry.next.iter().chain([&entry.current]).find(|it| it.id == view.id)?;
+        self.compiler.referenced(view, streams, views).ok()
+    }
+}

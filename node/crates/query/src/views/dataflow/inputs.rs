@@ -1,0 +1,92 @@
+//! Plans the operators that get their rows from other views.
+
+use std::sync::Arc;
+
+use alluvium_dataflow::plan::{Input, Note, Upstream};
+use alluvium_formats::columns::scan_schema;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{Fold, Operator, Output, nullable};
+use alluvium_views::fingerprint::list;
+use alluvium_views::plan::Maintained;
+use arrow::datatypes::FieldRef;
+use datafusion::common::DFSchema;
+use datafusion::logical_expr::Expr;
+
+use super::builder::{Builder, Edge, unstorable};
+
+impl Builder<'_> {
+    /// Adds the changes of some columns of another view.
+    pub fn input(
+        &mut self,
+        source: Upstream,
+        columns: Vec<usize>,
+        fields: &[FieldRef],
+    ) -> Result<Edge, SqlError> {
+        let schema = nullable(fields);
+        let rows = Output::new(&schema, &[]).map_err(unstorable)?;
+        let names = Vec::from_iter(fields.iter().map(|field| field.name().as_str()));
+        let operator = format!("changes of {} ({})", source.view.definition.name, names.join(", "));
+        let note = Note::new(operator, "that view computes them, and its state is not repeated");
+        let edge = self.add(Operator::Input, &[], schema, note)?;
+
+        // The fingerprint omits the view, so that the state outlives its replacement.
+        self.description += &format!("input {};", list(&columns));
+        for stream in &source.plan.streams {
+            if self.streams.iter().all(|known| known.id != stream.id) {
+                self.streams.push(Arc::clone(stream));
+            }
+        }
+        let layers = &mut self.layers;
+        layers.depth = layers.depth.max(source.plan.layers.depth + 1);
+        layers.below.extend(source.plan.layers.below.iter().chain([&source]).cloned());
+        layers.below.sort_by_key(Upstream::lock_order);
+        layers.below.dedup_by_key(|below| below.view.id);
+        layers.inputs.push(Input { node: edge.node as u16, source, columns, rows });
+        Ok(edge)
+    }
+
+    /// Adds some columns of the groups of the view's own fold.
+    pub fn groups(
+        &mut self,
+        fold: &Maintained,
+        columns: &[usize],
+        fields: &[FieldRef],
+    ) -> Result<Edge, SqlError> {
+        let schema = nullable(fold.definition.group_schema().fields());
+        let groups = match self.layers.fold {
+            Some((node, _)) => {
+                Edge { node: node.into(), schema, is_append_only: false, order: Vec::new() }
+            }
+            None => self.fold(fold)?,
+        };
+        let all = DFSchema::try_from(Arc::clone(&groups.schema))?;
+        let names = all.columns();
+        let exprs = Vec::from_iter(columns.iter().map(|it| Expr::Column(names[*it].clone())));
+        self.project((&groups, &all), &exprs, (fields, &[]), "Columns of the groups")
+    }
+
+    fn fold(&mut self, fold: &Maintained) -> Result<Edge, SqlError> {
+        let Maintained { stream, definition, .. } = fold;
+        if !Fold::supports(definition) {
+            return Err(SqlError::unsupported(
+                "hopping windows and sessions are assembled when their view is read; create that \
+                 view WITH (dataflow = true)",
+            ));
+        }
+        // The partition and the offset precede the append time, which is the last column.
+        let all = scan_schema(&stream.definition.schema);
+        let read = definition.input.fields().iter().map(|field| all.index_of(field.name()));
+        let mut read = read.collect::<Result<Vec<_>, _>>()?;
+        let partition = all.fields().len() - 3;
+        read.extend([partition, partition + 1]);
+        let events = self.source(Arc::clone(stream), read)?;
+
+        let schema = nullable(definition.group_schema().fields());
+        let operator = Fold::new(Arc::clone(definition), stream.definition.partitions, &schema);
+        let operator = Operator::Fold(Box::new(operator.map_err(unstorable)?));
+        let why = "they start from the view's own groups, and so have its history";
+        let groups = self.add(operator, &[&events], schema, Note::new("Groups", why))?;
+        self.layers.fold = Some((groups.node as u16, stream.id));
+        Ok(groups)
+    }
+}

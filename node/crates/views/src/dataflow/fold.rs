@@ -1,0 +1,397 @@
+//! Passes on the changes of a [fold](crate::fold)'s groups.
+//!
+//! A fold can be read only where it is, and a dataflow must stop at any frontier. The operator
+//! therefore starts from a *seed*, which is a checkpoint of each partition of the fold, and folds
+//! the later events itself. A fold's state is a function of its events, so both have the same
+//! groups, and the operator has the fold's history.
+//!
+//! ```text
+//! map 0: partition u32 | 0            → the row of the checkpoint
+//!        partition u32 | 1 | key      → a group
+//!        partition u32 | 2 | value    → nothing, for the values of large DISTINCT sets
+//! map 1: key                          → the merged group, as it was last passed on
+//! map 2: nothing                      → kind u8 | key, the cursor of a sweep
+//! ```
+//!
+//! A step merges the groups that its events have changed, and compares them with map 1. A *sweep*
+//! does that in slices: for all groups after a new seed, and for the oldest after retention.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use alluvium_core::ids::{Offset, PartitionNumber};
+use arrow::array::{AsArray, RecordBatch};
+use arrow::compute::cast;
+use arrow::datatypes::{DataType, SchemaRef, UInt64Type};
+use arrow::error::ArrowError;
+
+use super::changes::{Changes, conform, take_all};
+use super::codec::RowCodec;
+use super::context::{Context, StepError};
+use super::links::{Links, Seed};
+use super::progress::Usage;
+use super::state::{ENTRY_OVERHEAD, Space, StorageError, Stored, Writes, after};
+use crate::fold::{
+    self, Checkpoint, Definition, KeyRange, Keys, Merge, StoredError, StoredGroups, ViewState,
+    WindowKind,
+};
+
+const ROW: u8 = 0;
+const GROUP: u8 = 1;
+const VALUE: u8 = 2;
+
+/// The kinds of sweep.
+const ALL_GROUPS: u8 = 0;
+const DROPPED_GROUPS: u8 = 1;
+
+/// The operator. Its input has the columns of the definition, the partition and the offset.
+#[derive(Debug)]
+pub struct Fold {
+    definition: Arc<Definition>,
+    partitions: u32,
+    output: RowCodec,
+}
+
+/// A part of the checkpoint of one partition of a fold.
+#[derive(Debug, Default)]
+pub struct SeedChunk {
+    /// Keys and values of groups.
+    pub groups: Vec<(Vec<u8>, Vec<u8>)>,
+    /// Values of large `DISTINCT` sets.
+    pub values: Vec<Vec<u8>>,
+    /// The row of the checkpoint, which only the last part has.
+    pub row: Option<Vec<u8>>,
+}
+
+/// The state of one partition in map 0.
+struct Partition<'a>(&'a Space<'a>, u32);
+
+impl Fold {
+    /// Returns false for windows that a fold assembles when it is read.
+    #[must_use]
+    pub fn supports(definition: &Definition) -> bool {
+        let kind = definition.window.map(|window| window.kind);
+        !matches!(kind, Some(WindowKind::Hop { .. } | WindowKind::Session { .. }))
+    }
+
+    /// Creates the operator, whose `output` has the columns of the groups.
+    ///
+    /// # Errors
+    /// Fails if a column has a type that cannot be stored.
+    pub fn new(
+        definition: Arc<Definition>,
+        partitions: u32,
+        output: &SchemaRef,
+    ) -> Result<Fold, ArrowError> {
+        Ok(Fold { definition, partitions, output: RowCodec::new(output, &[])? })
+    }
+
+    /// See [`super::Graph::description`].
+    pub(super) fn description(&self) -> String {
+        format!("fold {} in {}", self.definition.fingerprint, self.partitions)
+    }
+
+    /// Stores a part of a seed, after the former one was [deleted](super::delete_entries). With
+    /// the last part, it also returns the offset of the next event.
+    ///
+    /// # Errors
+    /// Fails if the checkpoint is of another fold.
+    pub fn store_seed(
+        &self,
+        chunk: SeedChunk,
+        partition: PartitionNumber,
+        stored: &dyn Stored,
+        node: u16,
+        usage: &mut Usage,
+    ) -> Result<(Writes, Option<Offset>), StepError> {
+        let mut space = Space::new(stored, node, 0);
+        for (key, value) in chunk.groups {
+            space.set(key_of(partition.0, GROUP, &key), None, Some(value));
+        }
+        for value in chunk.values {
+            space.set(key_of(partition.0, VALUE, &value), None, Some(Vec::new()));
+        }
+        let mut next = None;
+        if let Some(row) = chunk.row {
+            next = Some(self.open(Some(&row))?.progress().next);
+            space.set(key_of(partition.0, ROW, &[]), None, Some(row));
+        }
+        let mut writes = Writes::default();
+        space.finish(&mut writes, usage);
+        Ok((writes, next))
+    }
+
+    /// Folds events, or without any does a slice of a sweep. Also returns true if a sweep remains.
+    pub(super) fn apply(
+        &self,
+        events: &RecordBatch,
+        spaces: &mut [Space<'_>],
+        links: &mut Links,
+        context: &mut Context<'_>,
+    ) -> Result<(Changes, bool), StepError> {
+        let [folded, passed, cursor] = spaces else { unreachable!("the operator has three maps") };
+        let rows = Vec::from_iter((0..self.partitions).map(|it| key_of(it, ROW, &[])));
+        let rows = folded.get(&slices(&rows))?;
+        let states = rows.iter().map(|row| self.open(row.as_deref()));
+        let mut states = states.collect::<Result<Vec<_>, _>>()?;
+
+        // Find the groups that may have changed.
+        let known = cursor.get(&[&[]])?.pop().flatten();
+        let mut sweep =
+            if links.seed == Seed::Copied { Some(vec![ALL_GROUPS]) } else { known.clone() };
+        if links.seed == Seed::Copied {
+            links.seed = Seed::Running;
+        }
+        let mut keys = self.fold(events, &mut states, folded)?;
+        if self.definition.groups.is_empty() {
+            keys.insert(Vec::new());
+        }
+        let mut probe = None;
+        match sweep.clone().as_deref() {
+            Some([kind, from @ ..]) if events.num_rows() == 0 => {
+                let (slice, next) = self.slice(from, folded, passed, context.slice_bytes())?;
+                probe = slice.last().cloned().filter(|_| *kind == DROPPED_GROUPS);
+                keys.extend(slice);
+                sweep = next.map(|next| [&[*kind], &next[..]].concat());
+            }
+            None if self.definition.options.retention.is_some() => {
+                // A key begins with its window, and a null window sorts first and is never dropped.
+                probe = first_keys(passed, &[], &[1], 0)?.0.pop();
+                keys.extend(probe.clone());
+                sweep = probe.as_ref().map(|key| [&[DROPPED_GROUPS], &key[..]].concat());
+            }
+            Some(_) | None => {}
+        }
+
+        // Merge them. Retention drops the oldest first, so its sweep ends at a group that remains.
+        let keys = Vec::from_iter(keys);
+        let merged = self.merge(&keys, &states, folded)?;
+        if probe.is_some_and(|key| merged.contains_key(&key)) {
+            sweep = None;
+        }
+        let remains = sweep.is_some();
+        cursor.set(Vec::new(), known.map(|known| known.len()), sweep);
+        links.omitted_events = states.iter().map(|it| it.progress().counts.quarantined).sum();
+        Ok((self.pass_on(keys, &merged, passed)?, remains))
+    }
+
+    fn open(&self, row: Option<&[u8]>) -> Result<ViewState, StepError> {
+        let limits = fold::Limits { resident_bytes_max: usize::MAX };
+        let opened = ViewState::open(Arc::clone(&self.definition), Offset::ZERO, row, limits);
+        Ok(opened.map_err(|error| StorageError(error.to_string()))?)
+    }
+
+    /// Folds events in log order, and returns the keys of the groups that have changed.
+    fn fold(
+        &self,
+        events: &RecordBatch,
+        states: &mut [ViewState],
+        folded: &mut Space<'_>,
+    ) -> Result<BTreeSet<Vec<u8>>, StepError> {
+        let width = self.definition.input.fields().len();
+        let numbers = |column: usize| {
+            let values = cast(events.column(column), &DataType::UInt64)?;
+            Ok::<_, ArrowError>(values.as_primitive::<UInt64Type>().values().clone())
+        };
+        let partitions = numbers(width)?;
+        let offsets = numbers(width + 1)?;
+        let place = |row: &u32| (partitions[*row as usize], offsets[*row as usize]);
+        let mut order = Vec::from_iter(0..events.num_rows() as u32);
+        order.sort_by_key(place);
+
+        let mut keys = BTreeSet::new();
+        for rows in order.chunk_by(|one, next| place(one).0 == place(next).0) {
+            let partition = place(&rows[0]).0 as u32;
+            let state = &mut states[partition as usize];
+            // Deleted events leave gaps in the offsets.
+            for run in rows.chunk_by(|one, next| place(one).1 + 1 == place(next).1) {
+                let columns = take_all(&events.columns()[..width], run)?;
+                let first = Offset(place(&run[0]).1);
+                state.skip_to(first);
+                let rows = conform(&self.definition.input, columns, run.len())?;
+                state.fold(first, &rows, &Partition(folded, partition))?;
+            }
+            let checkpoint = state.checkpoint(&Partition(folded, partition))?;
+            keys.extend(checkpoint.puts.iter().map(|(key, _)| key.clone()));
+            store(checkpoint, partition, folded)?;
+            state.stored();
+        }
+        Ok(keys)
+    }
+
+    /// Returns the next keys of a sweep, and the key at which it goes on unless it has ended.
+    fn slice(
+        &self,
+        from: &[u8],
+        folded: &Space<'_>,
+        passed: &Space<'_>,
+        bytes_max: usize,
+    ) -> Result<FirstKeys, StorageError> {
+        let share = bytes_max / (self.partitions as usize + 1);
+        let (mut keys, mut end) = first_keys(passed, &[], from, share)?;
+        for partition in 0..self.partitions {
+            let (found, next) = first_keys(folded, &key_of(partition, GROUP, &[]), from, share)?;
+            keys.extend(found);
+            end = end.into_iter().chain(next).min();
+        }
+        keys.retain(|key| end.as_ref().is_none_or(|end| key < end));
+        keys.sort_unstable();
+        Ok((keys, end))
+    }
+
+    /// Returns the encoded row of each of these groups that exists.
+    fn merge(
+        &self,
+        keys: &[Vec<u8>],
+        states: &[ViewState],
+        folded: &Space<'_>,
+    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StepError> {
+        let mut merge = Merge::new(Arc::clone(&self.definition)).map_err(fold::FoldError::from)?;
+        let wanted = Keys::These(keys.to_vec());
+        for (partition, state) in (0..).zip(states) {
+            state.read(&wanted, &Partition(folded, partition), &mut merge)?;
+        }
+        let mut merged = BTreeMap::new();
+        for groups in merge.finish()? {
+            let rows = conform(&self.output.schema, groups.columns().to_vec(), groups.num_rows())?;
+            let rows = self.output.all.encode(&rows)?;
+            for (row, key) in states[0].keys_of(&groups)?.into_iter().enumerate() {
+                merged.insert(key, rows.get(row).to_vec());
+            }
+        }
+        Ok(merged)
+    }
+
+    /// Returns the difference between some groups and what was last passed on for their keys.
+    fn pass_on(
+        &self,
+        keys: Vec<Vec<u8>>,
+        merged: &BTreeMap<Vec<u8>, Vec<u8>>,
+        passed: &mut Space<'_>,
+    ) -> Result<Changes, StepError> {
+        let known = passed.get(&slices(&keys))?;
+        let mut rows = Vec::new();
+        let mut weights = Vec::new();
+        for (key, before) in keys.into_iter().zip(&known) {
+            let after = merged.get(&key);
+            if before.as_ref() == after {
+                continue;
+            }
+            for (row, weight) in [(before.as_ref(), -1), (after, 1)] {
+                rows.extend(row.map(Vec::as_slice));
+                weights.extend(row.map(|_| weight));
+            }
+            passed.set(key, before.as_ref().map(Vec::len), after.cloned());
+        }
+        Ok(Changes { rows: self.output.decode(rows)?, weights })
+    }
+}
+
+/// Some keys, and the next one if there are more.
+type FirstKeys = (Vec<Vec<u8>>, Option<Vec<u8>>);
+
+/// Returns the keys below `prefix` from `from` on, until their entries exceed `bytes_max`.
+fn first_keys(
+    space: &Space<'_>,
+    prefix: &[u8],
+    from: &[u8],
+    bytes_max: usize,
+) -> Result<FirstKeys, StorageError> {
+    let mut keys = Vec::new();
+    let mut next = None;
+    let mut bytes = 0;
+    space.scan_from(prefix, &[prefix, from].concat(), &mut |key, value| {
+        let key = key[prefix.len()..].to_vec();
+        if bytes_max < bytes {
+            next = Some(key);
+            return ControlFlow::Break(());
+        }
+        bytes += 2 * (ENTRY_OVERHEAD + key.len() + value.len());
+        keys.push(key);
+        ControlFlow::Continue(())
+    })?;
+    Ok((keys, next))
+}
+
+/// Writes the checkpoint of a partition.
+fn store(checkpoint: Checkpoint, partition: u32, folded: &mut Space<'_>) -> Result<(), StepError> {
+    let mut entries = BTreeMap::new();
+    let ranges = [(GROUP, &checkpoint.delete_ranges), (VALUE, &checkpoint.delete_value_ranges)];
+    for (kind, ranges) in ranges {
+        for range in ranges {
+            let deleted = Partition(folded, partition).scan_kind(kind, range, &mut |key, _| {
+                entries.insert(key_of(partition, kind, key), None);
+                ControlFlow::Continue(())
+            });
+            deleted.map_err(|error| StorageError(error.0))?;
+        }
+    }
+    for key in checkpoint.deletes {
+        entries.insert(key_of(partition, GROUP, &key), None);
+    }
+    for (key, value) in checkpoint.puts {
+        entries.insert(key_of(partition, GROUP, &key), Some(value));
+    }
+    for value in checkpoint.values {
+        entries.insert(key_of(partition, VALUE, &value), Some(Vec::new()));
+    }
+    entries.insert(key_of(partition, ROW, &[]), Some(checkpoint.row));
+
+    let known = folded.get(&Vec::from_iter(entries.keys().map(Vec::as_slice)))?;
+    for ((key, value), known) in entries.into_iter().zip(known) {
+        folded.set(key, known.map(|known| known.len()), value);
+    }
+    Ok(())
+}
+
+fn key_of(partition: u32, kind: u8, key: &[u8]) -> Vec<u8> {
+    [&partition.to_be_bytes()[..], &[kind], key].concat()
+}
+
+fn slices(keys: &[Vec<u8>]) -> Vec<&[u8]> {
+    keys.iter().map(Vec::as_slice).collect()
+}
+
+impl Partition<'_> {
+    fn scan_kind(
+        &self,
+        kind: u8,
+        range: &KeyRange,
+        visit: &mut fold::Visit<'_>,
+    ) -> Result<(), StoredError> {
+        let prefix = key_of(self.1, kind, &[]);
+        let end = range.end.as_ref().map(|end| key_of(self.1, kind, end));
+        let end = end.or_else(|| after(&prefix)).unwrap_or_default();
+        let mut visit = |key: &[u8], value: &[u8]| visit(&key[prefix.len()..], value);
+        let scanned = self.0.scan_between(&key_of(self.1, kind, &range.start), &end, &mut visit);
+        scanned.map_err(|error| StoredError(error.0))
+    }
+}
+
+impl StoredGroups for Partition<'_> {
+    fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StoredError> {
+        // The store wants its keys in order, and a fold asks in the order of the events.
+        let mut order = Vec::from_iter(0..keys.len());
+        order.sort_unstable_by_key(|index| keys[*index]);
+        let sorted = Vec::from_iter(order.iter().map(|index| key_of(self.1, GROUP, keys[*index])));
+        let found = self.0.get(&slices(&sorted)).map_err(|error| StoredError(error.0))?;
+        let mut values = vec![None; keys.len()];
+        for (index, value) in order.into_iter().zip(found) {
+            values[index] = value;
+        }
+        Ok(values)
+    }
+
+    fn scan(&self, range: &KeyRange, visit: &mut fold::Visit<'_>) -> Result<(), StoredError> {
+        self.scan_kind(GROUP, range, visit)
+    }
+
+    fn scan_values(
+        &self,
+        range: &KeyRange,
+        visit: &mut fold::Visit<'_>,
+    ) -> Result<(), StoredError> {
+        self.scan_kind(VALUE, range, visit)
+    }
+}
