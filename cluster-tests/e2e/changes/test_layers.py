@@ -1,6 +1,7 @@
 """Views that build on the state of tables, dataflows and folds, crossed with changes of those."""
 
 import re
+import signal
 import tempfile
 import unittest
 
@@ -129,6 +130,13 @@ class Dataflows(Case):
 
 
 class Folds(Case):
+    def expire(self):
+        # Retention waits until the fold is on disk, which a clean stop brings about at once.
+        self.sql("TABLE totals")
+        self.node.kill(signal.SIGTERM)
+        self.node.start()
+        super().expire()
+
     def fold(self, retention="forever"):
         self.start(retention)
         self.create("totals", "SELECT customer, count(*) AS n FROM orders GROUP BY customer")
@@ -141,7 +149,8 @@ class Folds(Case):
         self.sql("CREATE INDEX ON totals (n)")
         self.sql("ALTER MATERIALIZED VIEW totals SET (history = '1 hour')")
         with alluvium_client.Client(self.node.client) as client:
-            self.assertEqual(client.lookup("totals", {"n": 2}).rows(), [{"customer": "bob", "n": 2}])
+            found = client.lookup("totals", {"n": 2}, limit=10)
+        self.assertEqual(found.rows(), [{"customer": "bob", "n": 2}])
         followers = [Follower([self.node], name) for name in ("best", "totals")]
         for follower in followers:
             follower.catch_up()
@@ -168,13 +177,13 @@ class Folds(Case):
         top = "SELECT customer, count(*) AS n FROM orders GROUP BY 1 ORDER BY n DESC LIMIT 1"
         self.create("best", top)
         self.sql("CREATE VIEW places AS SELECT *, rank() OVER (ORDER BY n DESC) AS place FROM totals")
-        queries = ["TABLE best", "SELECT place FROM places WHERE customer = 'c7'"]
+        queries = ["SELECT * FROM best", "SELECT place FROM places WHERE customer = 'c7'"]
 
         def reads_groups(query):
             self.sql(query)
             return bool(re.search("Groups|Window", str(self.sql(f"EXPLAIN ANALYZE {query}"))))
 
-        self.assertTrue(reads_groups("TABLE totals"))
+        self.assertTrue(reads_groups("SELECT * FROM totals"))
         until(lambda: not any(map(reads_groups, queries)))
         self.assertEqual([self.sql(query) for query in queries], [[("bob", 2)], [(2,)]])
         self.sql("INSERT INTO orders VALUES (0, 'c7', 1), (0, 'c7', 1)")

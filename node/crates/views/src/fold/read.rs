@@ -136,7 +136,10 @@ impl ViewState {
             self.add_group(key, value, source, into)?;
         }
         let (removed, removed_from) = self.sessions.removed_between(since.0, next);
-        Ok(Changes { next: Offset(next), removed, removed_from: Offset(removed_from) })
+        // Only sessions are ever removed, so any other view has forgotten nothing.
+        let has_sessions = self.layout.session_gap().is_some();
+        let removed_from = if has_sessions { Offset(removed_from) } else { self.row.start };
+        Ok(Changes { next: Offset(next), removed, removed_from })
     }
 
     pub(super) fn cutoff(&self) -> Option<i64> {
