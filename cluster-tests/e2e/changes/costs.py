@@ -1,26 +1,39 @@
-"""Measures what change logs, idle views and subscribers cost. Prints Markdown tables."""
+"""Measures what change logs, idle views, subscribers and rankings cost. Prints Markdown tables.
+
+If `ALLUVIUM_OLD_BIN` names a released binary, that is measured in the same run.
+"""
 
 import argparse
+import itertools
 import os
 import statistics
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
+from functools import partial
 from typing import Any
 
 import alluvium_client
 import duckdb
+from federation.servers import once_available, until, until_redundant
 from peers.local_nodes import REPETITIONS, Node, cluster, head, median, row, seconds
 
 JOIN = "SELECT name, max(score) AS score FROM plays JOIN players USING (player) GROUP BY name"
-KINDS = {"without a log": "dataflow = true", "with a log": "history = '1 hour'"}
+FOLD = "SELECT player, max(score) AS score FROM plays GROUP BY player"
+#: A binary and its flags. A view gets a change log from its first subscriber.
+KINDS = {
+    "without a log": (os.environ["ALLUVIUM_BIN"], "--subscription-history=0s"),
+    "with a log": (os.environ["ALLUVIUM_BIN"],),
+    **({"released": (os.environ["ALLUVIUM_OLD_BIN"],)} if "ALLUVIUM_OLD_BIN" in os.environ else {}),
+}
 IDLE_SECONDS = 5
 EVENTS = 200_000
 SUBSCRIBERS = 10_000
 
 
-def _start(stack: ExitStack, players: int, *flags: str) -> Node:
-    [node] = stack.enter_context(cluster(os.environ["ALLUVIUM_BIN"], 1, *flags))
+def _start(stack: ExitStack, kind: str, players: int, *flags: str) -> Node:
+    binary, *own = KINDS[kind]
+    [node] = stack.enter_context(cluster(binary, 1, *own, *flags))
     node.sql("CREATE STREAM players (player BIGINT, name TEXT)")
     node.sql("CREATE STREAM plays (player BIGINT, score BIGINT)")
     node.sql(f"INSERT INTO players SELECT n, 'p' || n FROM generate_series(1, {players}) g (n)")
@@ -39,15 +52,17 @@ def _freshness_ms(node: Node, changes: Iterator[tuple[Any, ...]]) -> float:
 
 def freshness() -> None:
     """The time from the start of an append until a subscriber has it."""
-    head("a join and a top 10", "to a subscriber, ms")
-    for kind, options in KINDS.items():
-        with ExitStack() as stack:
-            node = _start(stack, 100_000)
-            top = f"{JOIN} ORDER BY score DESC LIMIT 10"
-            node.sql(f"CREATE MATERIALIZED VIEW v WITH ({options}) AS {top}")
-            changes = node.connect().cursor().stream("SUBSCRIBE TO v FROM SNAPSHOT")
-            stack.callback(changes.close)
-            row(kind, median(_freshness_ms, node, changes))
+    head("to a subscriber, ms", "a join and a top 10", "a fold")
+    for kind in KINDS:
+        times = []
+        for query in (f"{JOIN} ORDER BY score DESC LIMIT 10", FOLD):
+            with ExitStack() as stack:
+                node = _start(stack, kind, 100_000)
+                node.sql(f"CREATE MATERIALIZED VIEW v AS {query}")
+                changes = node.connect().cursor().stream("SUBSCRIBE TO v FROM SNAPSHOT")
+                stack.callback(changes.close)
+                times.append(median(_freshness_ms, node, changes))
+        row(kind, *times)
 
 
 def _cpu_percent(node: Node, duration: float) -> float:
@@ -59,11 +74,11 @@ def _cpu_percent(node: Node, duration: float) -> float:
 def idle() -> None:
     """The cost of views without events."""
     head("1,000 idle joins in 1 GB", "% of a core", "peak memory, MiB")
-    for kind, options in KINDS.items():
+    for kind in KINDS:
         with ExitStack() as stack:
-            node = _start(stack, 10, "--memory-bytes=1GB")
+            node = _start(stack, kind, 10, "--memory-bytes=1GB")
             for number in range(1000):
-                node.sql(f"CREATE MATERIALIZED VIEW v{number} WITH ({options}) AS {JOIN}")
+                node.sql(f"CREATE MATERIALIZED VIEW v{number} AS {JOIN}")
             with alluvium_client.Client(node.server.client) as client:
                 for number in range(1000):
                     with client.subscribe(f"v{number}") as changes:
@@ -88,11 +103,15 @@ def subscribers() -> None:
     """Ingest through a join of 200,000 players, of whom 10,000 have a subscriber."""
     players = 200_000
     head("10,000 subscribers with a key", "CPU time of ingest, against that without them")
-    for kind, options in KINDS.items():
+    # The release scans the whole view for each new subscriber.
+    for kind in [kind for kind in KINDS if kind != "released"]:
+        options = "WITH (history = '1 hour')" if kind == "with a log" else ""
         with ExitStack() as stack:
-            nodes = [_start(stack, players, f"--connection-calls={SUBSCRIBERS}") for _ in range(2)]
+            nodes = [
+                _start(stack, kind, players, f"--connection-calls={SUBSCRIBERS}") for _ in range(2)
+            ]
             for node in nodes:
-                node.sql(f"CREATE MATERIALIZED VIEW v WITH ({options}) AS {JOIN}")
+                node.sql(f"CREATE MATERIALIZED VIEW v {options} AS {JOIN}")
                 node.sql("TABLE v")
             client = stack.enter_context(alluvium_client.Client(nodes[0].server.client))
             for player in range(1, SUBSCRIBERS + 1):
@@ -102,8 +121,63 @@ def subscribers() -> None:
             row(kind, statistics.median(followed / alone for followed, alone in times))
 
 
+def _read_ms(node: Node, query: str) -> float:
+    node.session.execute("INSERT INTO plays VALUES (7, %s)", [time.time_ns()])
+    return 1e3 * seconds(node.sql, query)
+
+
+def rankings() -> None:
+    """Reads of rankings over a fold, each after a new event, once the node has become quiet."""
+    head("rankings", "groups", "a top 10, ms", "one rank, ms", "CPU time of the load, s")
+    for kind, groups in itertools.product(list(KINDS)[1:], (50_000, 1_000_000)):
+        with ExitStack() as stack:
+            node = _start(stack, kind, 1)
+            create = "CREATE MATERIALIZED VIEW"
+            node.sql(f"{create} v AS {FOLD}")
+            node.sql(f"{create} best AS SELECT * FROM v ORDER BY score DESC LIMIT 10")
+            node.sql(f"{create} places AS SELECT *, rank() OVER (ORDER BY score DESC) FROM v")
+            node.sql(f"INSERT INTO plays SELECT n, n * 31 FROM generate_series(1, {groups}) g (n)")
+            queries = ["SELECT * FROM best", "SELECT * FROM places WHERE player = 4711"]
+            for query in queries:
+                node.sql(query)
+            until(partial(_is_quiet, node), 300)
+            load = node.cpu_seconds()
+            row(kind, groups, *(median(_read_ms, node, query) for query in queries), load)
+
+
+def _is_quiet(node: Node) -> bool:
+    return _cpu_percent(node, 3) < 10
+
+
+def _pause_seconds(nodes: list[Node], victim: int, query: str) -> float:
+    until_redundant([node.server for node in nodes])
+    reader = nodes[victim - 1].server
+    once_available(partial(reader.sql, "INSERT INTO plays VALUES (7, 1)"))
+    with nodes[victim].server.frozen():
+        return seconds(once_available, partial(reader.sql, query))
+
+
+def frozen() -> None:
+    """The first read after the owner of a stream has stopped. The stream waits for the election."""
+    head("a frozen owner", "first read, s")
+    with cluster(os.environ["ALLUVIUM_BIN"], 3) as nodes:
+        sql = nodes[0].server.sql
+        until_redundant([node.server for node in nodes])
+        sql("CREATE STREAM plays (player BIGINT, score BIGINT) WITH (partitions = 1)")
+        sql(f"CREATE MATERIALIZED VIEW v0 AS {FOLD}")
+        for layer in (1, 2, 3):
+            sql(f"CREATE MATERIALIZED VIEW v{layer} WITH (dataflow = true) AS TABLE v{layer - 1}")
+
+        def pause(relation: str) -> float:
+            [(owner,)] = sql("SELECT DISTINCT owner FROM system.partitions WHERE stream = 'plays'")
+            return _pause_seconds(nodes, owner - 1, f"SELECT count(*) FROM {relation}")
+
+        row("the stream", median(pause, "plays"))
+        row("three layers of views", median(pause, "v3"))
+
+
 def main() -> None:
-    parts = {part.__name__: part for part in (freshness, idle, subscribers)}
+    parts = {part.__name__: part for part in (freshness, idle, subscribers, rankings, frozen)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
     for name in parser.parse_args().parts:

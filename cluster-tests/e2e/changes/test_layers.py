@@ -176,7 +176,9 @@ class Folds(Case):
         self.sql("INSERT INTO orders SELECT n, 'c' || n, 1 FROM generate_series(1, 21000) g (n)")
         top = "SELECT customer, count(*) AS n FROM orders GROUP BY 1 ORDER BY n DESC LIMIT 1"
         self.create("best", top)
-        self.sql("CREATE VIEW places AS SELECT *, rank() OVER (ORDER BY n DESC) AS place FROM totals")
+        self.sql(
+            "CREATE VIEW places AS SELECT *, rank() OVER (ORDER BY n DESC) AS place FROM totals"
+        )
         queries = ["SELECT * FROM best", "SELECT place FROM places WHERE customer = 'c7'"]
 
         def reads_groups(query):
@@ -193,7 +195,9 @@ class Folds(Case):
         self.start()
         self.sql("""CREATE STREAM hits (at TIMESTAMPTZ, page INT)
             WITH (partitions = 2, event_time = 'at')""")
-        query = "SELECT tumble(at, INTERVAL '1 hour') AS hour, page, count(*) FROM hits GROUP BY 1, 2"
+        query = (
+            "SELECT tumble(at, INTERVAL '1 hour') AS hour, page, count(*) FROM hits GROUP BY 1, 2"
+        )
         self.create("hourly", query, "WITH (retention = '2 hours')")
         self.create("total", "SELECT count(*) AS n FROM hourly", "WITH (dataflow = true)")
         for hour, pages in [(1, 3000), (2, 20), (4, 1), (9, 5)]:

@@ -19,12 +19,11 @@ use arrow::compute::concat_batches;
 use futures::TryStreamExt;
 use tokio::sync::OwnedRwLockWriteGuard;
 
-use super::ranges::{Pins, Ranges, is_overtaken};
-use crate::borrowing::{Lender, borrow};
+use super::ranges::{Pins, Ranges, ends, is_overtaken};
 use crate::copies::{Dataflows, State, blocking};
-use crate::host::DataflowHost;
+use crate::host::{DataflowHost, changed};
+use crate::lender::{Lender, borrow};
 use crate::loads::with_commit_times;
-use crate::maintainer::{changed, ends};
 use crate::permits::StepKind;
 use crate::plan::{DataflowPlan, Scan};
 use crate::step_size::StepSize;

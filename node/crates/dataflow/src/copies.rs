@@ -19,7 +19,7 @@ use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, mpsc};
 use super::feed::{Backlog, Feed, Joining};
 use super::fork::{Fork, Forks};
 use super::hot::{Caches, Ticket};
-use super::inputs::Aim;
+use super::input_reads::Aim;
 use super::permits::{SHARED_PERMITS, StepPermits};
 use super::plan::DataflowPlan;
 use super::ranges::Pins;

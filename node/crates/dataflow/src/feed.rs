@@ -33,6 +33,10 @@ const MESSAGE_BYTES: usize = 1_024;
 /// The interval at which a subscriber with a key learns the frontiers that other rows have led to.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The interval is at least this much for each such subscriber of the feed, up to a limit.
+const PROGRESS_INTERVAL_EACH: Duration = Duration::from_millis(5);
+const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
 /// The last frontiers of a feed.
 type Latest = Option<Arc<BTreeMap<StreamId, Frontier>>>;
 
@@ -317,6 +321,8 @@ impl Updates {
                 () = self.queue.changed.notified() => continue,
                 _ = progress.interval.tick() => {}
             }
+            let shared = PROGRESS_INTERVAL_EACH * Arc::strong_count(&progress.latest) as u32;
+            progress.interval.reset_after(shared.clamp(PROGRESS_INTERVAL, PROGRESS_INTERVAL_MAX));
             if let Some(update) = progress.report(&self.queue) {
                 return Some(update);
             }

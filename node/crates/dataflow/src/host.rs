@@ -2,23 +2,31 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{NodeId, PartitionNumber};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog};
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::HashKey;
+use alluvium_views::dataflow::{HashKey, SeedChunk};
 use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::stream::BoxStream;
 
 use crate::copies::Dataflows;
 use crate::pins::{FragmentOutput, Freshness, PartitionPin};
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
 use crate::rows::Batches;
-use crate::seeding::FoldState;
+
+/// The last checkpoint of one partition of a fold.
+pub struct FoldState {
+    /// The offset at which the fold started.
+    pub start: Offset,
+    /// The checkpoint. There are no chunks before the first one.
+    pub chunks: BoxStream<'static, Result<SeedChunk, SqlError>>,
+}
 
 /// The source of plans and events.
 #[async_trait]
@@ -91,4 +99,10 @@ pub trait DataflowHost: Send + Sync {
 pub trait ShardHost: DataflowHost {
     /// Returns the nodes that maintain a shard of a view, best first. `None` is this node.
     fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>>;
+}
+
+/// The statement is retried once after this error.
+pub fn changed(view: &View) -> SqlError {
+    let name = &view.definition.name;
+    SqlError::not_found(format!("\"{name}\" has just changed; try again"))
 }

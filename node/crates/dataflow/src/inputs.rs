@@ -11,75 +11,27 @@
 //! before a step gets them. If a node cannot go on in either way, its copy is built again.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::ViewId;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{
-    Changes, InputPosition, Journal, Output, Progress, Supplied, Writes,
-};
-use arrow::array::RecordBatch;
-use futures::stream::Fuse;
-use futures::{StreamExt, TryStreamExt};
+use alluvium_views::dataflow::{InputPosition, Journal, Progress, Supplied, Writes};
 use tokio::sync::Mutex;
 
 use crate::advance::{Stepper, Work, WriteGuard};
-use crate::copies::{State, StateStore, blocking};
+use crate::copies::{State, blocking};
 use crate::feed::Feed;
+use crate::input_reads::{Aim, Backfill, Next, Scan, Source};
 use crate::layers::Locked;
 use crate::maintainer::changed;
-use crate::plan::{DataflowPlan, Input};
-use crate::rows::{Batches, begin_all};
+use crate::plan::Input;
+use crate::rows::begin_all;
 use crate::state::random_token;
 use crate::step_size::StepSize;
 
 /// The longest wait for the lock of an input that was replaced.
 const FORMER_WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// How far one node must read.
-#[derive(Clone, Debug)]
-pub(crate) struct Aim {
-    target: Source,
-    /// It outlives a statement that is cancelled, but not the process.
-    backfill: Option<Arc<Mutex<Backfill>>>,
-}
-
-/// The copy of an input, as it was while it was locked.
-#[derive(Clone, Debug)]
-struct Source {
-    view: ViewId,
-    plan: Arc<DataflowPlan>,
-    store: Arc<dyn StateStore>,
-    journal: Journal,
-    rows: i64,
-}
-
-struct Backfill {
-    present: Scan,
-    former: Option<Scan>,
-    /// Changes that have been read, and the number of those before them.
-    ready: Option<Changes>,
-    passed: u64,
-}
-
-/// A read of all rows of a source.
-struct Scan {
-    source: Source,
-    batches: Fuse<Batches>,
-    pending: RecordBatch,
-    count: i64,
-}
-
-/// The result of a read for one node.
-enum Next {
-    Changes(Changes),
-    /// The node has reached its aim.
-    End,
-    /// The input no longer has what the node needs.
-    Lost,
-}
 
 impl Stepper<'_> {
     /// Records how far the nodes of an open state must read. Its inputs are among `advanced`.
@@ -108,7 +60,7 @@ impl Stepper<'_> {
             state = blocking(move || state.discard().map(|()| state)).await??;
             (state, _) = self.open(state).await?;
             for (input, target) in inputs.iter().zip(&targets) {
-                aims.insert(input.node, Aim::with_backfill(target, None).await);
+                aims.insert(input.node, with_backfill(target, None).await);
             }
         }
         for Source { view, journal, .. } in targets {
@@ -127,7 +79,7 @@ impl Stepper<'_> {
     ) -> Result<Option<Aim>, SqlError> {
         let progress = state.progress.as_ref().ok_or_else(|| changed(self.view))?;
         let Some(position) = progress.links.inputs.get(&input.node) else {
-            return Ok(Some(Aim::with_backfill(target, None).await));
+            return Ok(Some(with_backfill(target, None).await));
         };
         if position.view == target.view {
             let known = state.aims.get(&input.node).filter(|_| position.is_loading);
@@ -143,9 +95,9 @@ impl Stepper<'_> {
         let Ok(held) = tokio::time::timeout(FORMER_WAIT_MAX, copy.state.read()).await else {
             return Ok(None);
         };
-        match Source::of(position.view, &held) {
+        match source_of(position.view, &held) {
             Some(former) if former.continues(position)? => {
-                Ok(Some(Aim::with_backfill(target, Some(&former)).await))
+                Ok(Some(with_backfill(target, Some(&former)).await))
             }
             Some(_) | None => Ok(None),
         }
@@ -242,7 +194,7 @@ async fn with_journal(
     let missing = || SqlError::internal("an input of the view is not locked");
     let (place, mut copy) =
         advanced.extract_if(.., |_, copy| copy.of.view.id == view).next().ok_or_else(missing)?;
-    if Source::of(view, &copy.state).is_none() {
+    if source_of(view, &copy.state).is_none() {
         let begin = move || {
             copy.state.amend(|_, progress| {
                 progress.links.journal = Some(Journal::new(random_token()));
@@ -252,142 +204,33 @@ async fn with_journal(
         };
         copy = blocking(begin).await??;
     }
-    let source = Source::of(view, &copy.state).ok_or_else(missing);
+    let source = source_of(view, &copy.state).ok_or_else(missing);
     advanced.insert(place, copy);
     source
 }
 
-impl Source {
-    /// Returns `None` unless the state is open and has a journal.
-    fn of(view: ViewId, state: &State) -> Option<Source> {
-        let progress = state.progress.as_ref()?;
-        Some(Source {
-            view,
-            plan: state.plan.clone()?,
-            store: Arc::clone(&state.store),
-            journal: progress.links.journal?,
-            rows: progress.rows,
-        })
-    }
-
-    fn output(&self) -> &Output {
-        &self.plan.graph.output
-    }
-
-    fn continues(&self, position: &InputPosition) -> Result<bool, SqlError> {
-        self.journal.continues(&*self.store, position.place).map_err(SqlError::unavailable)
-    }
-
-    /// Reads from the journal. Its entries are recent and a read is short, so it runs inline.
-    fn read(
-        &self,
-        input: &Input,
-        position: &mut InputPosition,
-        rows_max: usize,
-    ) -> Result<Next, SqlError> {
-        if position.place == self.journal.end {
-            return Ok(Next::End);
-        }
-        let places = position.place..self.journal.end;
-        let read = self.output().read_journal(&*self.store, places, position.rows, rows_max);
-        let Some(read) = read.map_err(SqlError::unavailable)? else { return Ok(Next::Lost) };
-        position.place = read.place;
-        position.rows = read.rows;
-        Ok(Next::Changes(input.net(vec![read.changes])?))
-    }
+/// Returns `None` unless the state is open and has a journal.
+fn source_of(view: ViewId, state: &State) -> Option<Source> {
+    let progress = state.progress.as_ref()?;
+    Some(Source {
+        view,
+        plan: state.plan.clone()?,
+        store: Arc::clone(&state.store),
+        journal: progress.links.journal?,
+        rows: progress.rows,
+    })
 }
 
-impl Input {
-    /// Returns the sum of changes of the input, in the columns that the node reads.
-    fn net(&self, parts: Vec<Changes>) -> Result<Changes, SqlError> {
-        let parts = parts.into_iter().map(|part| part.project(&self.columns, self.rows.schema()));
-        Ok(self.rows.net(parts.collect::<Result<_, _>>()?)?)
-    }
+/// Begins the scans of a backfill. Both copies must be locked.
+async fn with_backfill(target: &Source, former: Option<&Source>) -> Aim {
+    let former = match former {
+        Some(former) => Some(scan(former).await),
+        None => None,
+    };
+    let backfill = Backfill::new(scan(target).await, former);
+    Aim { target: target.clone(), backfill: Some(Arc::new(Mutex::new(backfill))) }
 }
 
-impl Aim {
-    /// Begins the scans of a backfill. Both copies must be locked.
-    async fn with_backfill(target: &Source, former: Option<&Source>) -> Aim {
-        let mut backfill =
-            Backfill { present: Scan::begin(target).await, former: None, ready: None, passed: 0 };
-        if let Some(former) = former {
-            backfill.former = Some(Scan::begin(former).await);
-        }
-        Aim { target: target.clone(), backfill: Some(Arc::new(Mutex::new(backfill))) }
-    }
-}
-
-impl Backfill {
-    /// Returns up to `rows_max` changes after the first `taken`, and none at the end. Returns
-    /// `None` if a scan has missed rows. Cancelling it loses nothing.
-    async fn read(
-        &mut self,
-        input: &Input,
-        taken: u64,
-        rows_max: usize,
-    ) -> Result<Option<Changes>, SqlError> {
-        loop {
-            if let Some(Changes { rows, weights }) = &self.ready {
-                let Some(first) = taken.checked_sub(self.passed) else { return Ok(None) };
-                let unread = weights.get(first as usize..).unwrap_or_default();
-                if !unread.is_empty() {
-                    let count = unread.len().min(rows_max);
-                    let rows = rows.slice(first as usize, count);
-                    return Ok(Some(Changes { rows, weights: unread[..count].to_vec() }));
-                }
-                self.passed += weights.len() as u64;
-                self.ready = None;
-            }
-
-            self.present.fill().await?;
-            let mut count = self.present.pending.num_rows();
-            let mut parts = Vec::new();
-            if let Some(former) = &mut self.former {
-                former.fill().await?;
-                let batches = [&former.pending, &self.present.pending];
-                // Any division is right. If the columns differ, fewer rows cancel.
-                let counts = former.source.output().overlap(batches);
-                let counts = counts.unwrap_or_else(|_| batches.map(RecordBatch::num_rows));
-                parts.push(former.take(counts[0], -1));
-                count = counts[1];
-            }
-            parts.push(self.present.take(count, 1));
-            if parts.iter().all(|part| part.weights.is_empty()) {
-                let mut scans = self.former.iter().chain([&self.present]);
-                let is_whole = scans.all(|scan| scan.count == scan.source.rows);
-                return Ok(Some(input.net(parts)?).filter(|_| is_whole));
-            }
-            self.ready = Some(input.net(parts)?);
-        }
-    }
-}
-
-impl fmt::Debug for Backfill {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Backfill").field("passed", &self.passed).finish_non_exhaustive()
-    }
-}
-
-impl Scan {
-    async fn begin(source: &Source) -> Scan {
-        let batches = begin_all(Arc::clone(&source.plan), Arc::clone(&source.store)).await.fuse();
-        let pending = RecordBatch::new_empty(Arc::clone(source.output().schema()));
-        Scan { source: source.clone(), batches, pending, count: 0 }
-    }
-
-    async fn fill(&mut self) -> Result<(), SqlError> {
-        if self.pending.num_rows() == 0
-            && let Some(batch) = self.batches.try_next().await?
-        {
-            self.pending = batch;
-        }
-        Ok(())
-    }
-
-    fn take(&mut self, count: usize, weight: i64) -> Changes {
-        let rows = self.pending.slice(0, count);
-        self.pending = self.pending.slice(count, self.pending.num_rows() - count);
-        self.count += count as i64;
-        Changes { rows, weights: vec![weight; count] }
-    }
+async fn scan(source: &Source) -> Scan {
+    Scan::new(source, begin_all(Arc::clone(&source.plan), Arc::clone(&source.store)).await)
 }

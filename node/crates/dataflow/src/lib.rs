@@ -27,8 +27,9 @@
 //! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
 //!    silent partitions.
 //! 7. Copies share their state. [`layers`] advances a view with the views below it, and `inputs`
-//!    passes their changes up. [`seeding`] starts a copy from a fold, `borrowing` spares a view the
-//!    rows of its tables, and `trimming` deletes what all readers have had.
+//!    (with `input_reads`) passes their changes up. `seeding` starts a copy from a fold,
+//!    `borrowing` (with `lender`) spares a view the rows of its tables, and `trimming` deletes what
+//!    all readers have had.
 //!
 //! # Invariants
 //!
@@ -52,9 +53,11 @@ pub mod heir;
 mod history;
 pub mod host;
 mod hot;
+mod input_reads;
 mod inputs;
 pub mod layers;
 mod leases;
+mod lender;
 mod load_ends;
 mod loads;
 pub mod maintainer;
@@ -67,7 +70,7 @@ pub mod relay;
 pub mod request;
 pub mod routing;
 pub mod rows;
-pub mod seeding;
+mod seeding;
 pub mod shards;
 mod state;
 pub mod step_size;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
@@ -15,9 +14,11 @@ use tokio::sync::OwnedRwLockReadGuard;
 use crate::advance::{Stepper, WriteGuard, is_far_ahead};
 use crate::copies::State;
 use crate::host::DataflowHost;
-use crate::pins::{Freshness, PartitionPin};
+pub use crate::host::changed;
+use crate::pins::Freshness;
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
+pub use crate::ranges::ends;
 use crate::request::{Frontiers, includes, merge};
 
 /// The longest wait of [`Maintainer::catch_up`] for a cut. It outlasts a failover.
@@ -218,15 +219,4 @@ impl Maintainer<'_> {
 /// Returns the frontiers of the pinned streams of a plan.
 pub fn frontiers(plan: &DataflowPlan, pins: &Pins) -> Frontiers {
     plan.streams.iter().map(|stream| (stream.id, ends(&pins[&stream.id].1))).collect()
-}
-
-/// Returns the frontier of a pinned stream.
-pub fn ends(pins: &[PartitionPin]) -> Frontier {
-    Frontier(pins.iter().map(|pin| (pin.partition, pin.end)).collect())
-}
-
-/// The statement is retried once after this error.
-pub fn changed(view: &View) -> SqlError {
-    let name = &view.definition.name;
-    SqlError::not_found(format!("\"{name}\" has just changed; try again"))
 }

@@ -110,7 +110,8 @@ pub struct Heritage {
 }
 
 impl DataflowPlan {
-    /// Returns true if the state follows from that of other views, and so has no history of its own.
+    /// Returns true if the state follows from that of other views, and so has no history of its
+    /// own.
     pub fn is_derived(&self) -> bool {
         !self.layers.inputs.is_empty() || self.layers.fold.is_some()
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::holds::{Positions, offset_in};
 use alluvium_core::schema::table::{DELETED, SNAPSHOT};
-use alluvium_core::stream::Stream;
+use alluvium_core::stream::{Frontier, Stream};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
 use arrow::array::{AsArray, BooleanArray, RecordBatch};
@@ -150,4 +150,9 @@ impl Ranges {
         });
         Ok(filter_record_batch(events, &BooleanArray::from(is_applied.collect::<Vec<_>>()))?)
     }
+}
+
+/// Returns the frontier of a pinned stream.
+pub fn ends(pins: &[PartitionPin]) -> Frontier {
+    Frontier(pins.iter().map(|pin| (pin.partition, pin.end)).collect())
 }

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::ids::PartitionNumber;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Fold, Operator, Progress, Seed, SeedChunk, Writes};
 use futures::TryStreamExt;
-use futures::stream::BoxStream;
 
 use crate::advance::{Stepper, WriteGuard};
 use crate::copies::blocking;
+use crate::host::FoldState;
 use crate::maintainer::changed;
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
@@ -17,14 +17,6 @@ use crate::ranges::Pins;
 /// A copy takes a new seed if it lacks this many events, and more for each entry of its state.
 const BACKLOG_EVENTS_MAX: u64 = 1 << 20;
 const BACKLOG_EVENTS_PER_ENTRY: u64 = 2;
-
-/// The last checkpoint of one partition of a fold.
-pub struct FoldState {
-    /// The offset at which the fold started.
-    pub start: Offset,
-    /// The checkpoint. There are no chunks before the first one.
-    pub chunks: BoxStream<'static, Result<SeedChunk, SqlError>>,
-}
 
 impl DataflowPlan {
     /// Returns the number of events that the fold's operator must read to reach `pins`, or `None`

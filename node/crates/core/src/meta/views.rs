@@ -288,7 +288,8 @@ impl Views {
         MetaOutcome::ViewRenamed
     }
 
-    /// Changes the indexes of a view's generations. Before [`SHARED_STATE`], only dataflows have any.
+    /// Changes the indexes of a view's generations. Before [`SHARED_STATE`], only dataflows have
+    /// any.
     pub fn index(&mut self, name: String, change: &IndexChange, version: u32) -> MetaOutcome {
         let concerns = |view: &View| {
             let options = &view.definition.options;

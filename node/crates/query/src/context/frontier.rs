@@ -185,8 +185,8 @@ impl Context {
         if !is_exact {
             for table in tables {
                 // A long backfill runs here, while no other dataflow is locked.
-                // Another node cannot move its copy to the time of this statement's other views, nor
-                // together with their inputs.
+                // Another node cannot move its copy to the time of this statement's other views,
+                // nor together with their inputs.
                 let is_tied =
                     table.plan.reads_time() || table.plan.is_derived() || scanned.is_input(table);
                 if self.may_forward(table)?

@@ -14,7 +14,7 @@ use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
-use alluvium_dataflow::seeding::FoldState;
+use alluvium_dataflow::host::FoldState;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::view::ViewChange;
 use alluvium_views::fold::Groups;

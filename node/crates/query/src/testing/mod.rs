@@ -33,7 +33,7 @@ use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
-use alluvium_dataflow::seeding::FoldState;
+use alluvium_dataflow::host::FoldState;
 use alluvium_formats::layout::Layout;
 use alluvium_formats::{columns, rows};
 use alluvium_views::dataflow::Mutant;

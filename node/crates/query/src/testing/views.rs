@@ -9,7 +9,7 @@ use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition, ViewEntry};
-use alluvium_dataflow::seeding::FoldState;
+use alluvium_dataflow::host::FoldState;
 use alluvium_formats::columns;
 use alluvium_formats::layout::Layout;
 use alluvium_views::dataflow::SeedChunk;

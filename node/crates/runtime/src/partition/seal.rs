@@ -30,6 +30,11 @@ pub struct SealLimits {
 /// exceeds an equal share of the memory, which some tail always does.
 const PRESSURE_TAIL_BYTES_MIN: u64 = 1 << 20;
 
+/// A partition can hibernate with a tail of this size, until this long before that is old enough to
+/// be sealed. The margin is two slow ticks.
+const HIBERNATING_TAIL_BYTES_MAX: u64 = 16 << 10;
+const HIBERNATION_MARGIN: Duration = Duration::from_secs(20);
+
 /// The size at which a log without events (only empty parts and elections) is checkpointed and
 /// truncated.
 const EVENTLESS_LOG_BYTES_MAX: u64 = 4 << 20;
@@ -148,11 +153,18 @@ impl PartitionActor {
         };
     }
 
-    /// True if the tail is empty and no seal or checkpoint is requested.
-    pub(super) fn is_sealed(&self) -> bool {
+    /// True if no seal or checkpoint is requested, and a slow tick is early enough for the tail.
+    pub(super) fn can_sealing_wait(&self) -> bool {
         let view = self.log.view();
-        let is_empty = view.tail_bytes == 0 && view.load_bytes == 0 && !view.has_ended_load;
-        is_empty && !self.place.wanted && self.sealing.asked.is_empty()
+        let is_young = || {
+            let later = self.peers.cluster().clock().physical().after(HIBERNATION_MARGIN);
+            view.tail_bytes <= HIBERNATING_TAIL_BYTES_MAX
+                && matches!(self.sealing.state, State::Idle)
+                && !self.seal_is_due(later)
+        };
+        let has_load = view.load_bytes != 0 || view.has_ended_load;
+        let is_asked = self.place.wanted || !self.sealing.asked.is_empty();
+        !has_load && !is_asked && (view.tail_bytes == 0 || is_young())
     }
 
     /// True if the unsealed events of all partitions take too much memory.

@@ -169,7 +169,8 @@ impl Subscription<'_> {
         }
     }
 
-    /// Waits for a step that includes all acknowledged events. Returns `None` if an implicit log lags.
+    /// Waits for a step that includes all acknowledged events. Returns `None` if an implicit log
+    /// lags.
     async fn find_present(&self) -> Result<Option<Start>, End> {
         let is_implicit = self.view.log.is_implicit();
         let engine = engine(self.node);

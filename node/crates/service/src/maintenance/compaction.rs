@@ -18,6 +18,9 @@ use crate::node::Node;
 /// The interval at which the tables are checked for a round that is due.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The interval at which all copies are asked for [`Leftovers`].
+const LEFTOVERS_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The number of rounds within the history of a table.
 const ROUNDS_PER_HISTORY: u32 = 4;
 
@@ -51,11 +54,16 @@ struct Erased {
 #[derive(Default)]
 struct Leftovers {
     views: BTreeSet<ViewId>,
+    checked: Option<Stopwatch>,
     failed: Option<Stopwatch>,
 }
 
 impl Leftovers {
     async fn erase(&mut self, node: &Node, dataflows: &Dataflows) {
+        if self.checked.as_ref().is_some_and(|since| since.elapsed() < LEFTOVERS_INTERVAL) {
+            return;
+        }
+        self.checked = Some(Stopwatch::start());
         self.views.extend(dataflows.take_leftovers());
         let is_paused = self.failed.as_ref().is_some_and(|since| since.elapsed() < RETRY_DELAY);
         if self.views.is_empty() || is_paused {

@@ -37,7 +37,7 @@ use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::transaction::{Activity, Holder};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
-use alluvium_dataflow::seeding::FoldState;
+use alluvium_dataflow::host::FoldState;
 use alluvium_query::SqlError;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{

@@ -10,7 +10,7 @@ use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::{Companion, View, ViewDefinition};
 use alluvium_dataflow::copies::{CopyStatus, Dataflows};
-use alluvium_dataflow::seeding::FoldState;
+use alluvium_dataflow::host::FoldState;
 use alluvium_query::host::{
     Freshness, HostError, QuarantineRow, ViewChange, ViewHistory, ViewPartition, ViewRead, ViewRow,
 };

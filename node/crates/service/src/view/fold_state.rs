@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, ViewId};
-use alluvium_dataflow::seeding::FoldState;
+use alluvium_dataflow::host::FoldState;
 use alluvium_query::SqlError;
 use alluvium_runtime::peer::view_read::{ViewReadRequest, ViewSelection};
 use alluvium_runtime::view::ViewPart;

@@ -250,8 +250,8 @@ impl Output {
         self.codec.decode(found.into_iter().take(limit))
     }
 
-    /// Returns how many leading rows of two sorted batches do not sort after the last row of either.
-    /// That includes all rows of one batch. Columns beyond those of the result are ignored.
+    /// Returns how many leading rows of two sorted batches do not sort after the last row of
+    /// either. That includes all rows of one batch. Columns beyond those of the result are ignored.
     ///
     /// # Errors
     /// Fails if the rows do not begin with the columns of the result.

@@ -185,15 +185,8 @@ pub(super) fn step_with(
         // because an aggregate without keys has a row even for an empty input.
         let is_resumed = resumed == Some(id) && id != SWEEP;
         let has_input = inputs.iter().any(|input| !input.is_empty());
-        let is_due = match resumed {
-            Some(_) => is_resumed || has_input,
-            None if node.operator.is_temporal_join() => true,
-            None if matches!(node.operator, Operator::Fold(_)) => {
-                has_input || progress.links.seed == Seed::Copied
-            }
-            None => is_first || has_input || inputs.is_empty() || node.operator.reads_time(),
-        };
-        if !is_due {
+        let acts_alone = resumed.is_none() && (is_first || needs_no_input(node, &progress.links));
+        if !is_resumed && !has_input && !acts_alone {
             let removed = purpose.removal().and_then(|it| it.output(id.into()));
             outputs.push(removed.unwrap_or_else(|| expiring.released(id, &node.schema)));
             continue;
@@ -276,6 +269,15 @@ pub(super) fn step_with(
     let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
     let stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;
     Ok(Stepped { lent, is_dropping, ..stepped })
+}
+
+/// Returns true if a node can have output although its inputs have none.
+fn needs_no_input(node: &Node, links: &Links) -> bool {
+    let has_new_seed = matches!(node.operator, Operator::Fold(_)) && links.seed == Seed::Copied;
+    node.inputs.is_empty()
+        || node.operator.is_temporal_join()
+        || node.operator.reads_time()
+        || has_new_seed
 }
 
 /// Stores the result of a step whose nodes have these outputs.

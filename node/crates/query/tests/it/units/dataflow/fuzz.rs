@@ -3,7 +3,7 @@
 use alluvium_core::ids::ViewId;
 use alluvium_dataflow::feed::Update;
 use alluvium_dataflow::request::{ShardId, ShardRequest, decode_update, encode_update};
-use alluvium_views::dataflow::{KeyRange, Progress};
+use alluvium_views::dataflow::{Journal, JournalEntry, KeyRange, Links, Progress};
 use cluster_fuzz::Target;
 
 use crate::stored_plans::{reencoder, with_all_kinds, with_parts};
@@ -15,6 +15,11 @@ fn shard_request() {
     let requests = [ShardRequest::Hold(id, Default::default()), ShardRequest::Scan(5, vec![range])];
     let mut seeds = requests.map(|request| request.encode().to_vec()).to_vec();
     seeds.push(Progress::default().encode());
+    let links = Links { journal: Some(Journal::new(7)), borrowing: [1].into(), ..Links::default() };
+    seeds.push(Progress { links, ..Progress::default() }.encode());
+    let entry = [&[9; 16][..], &[1, 0, 0, 0], &[255; 8], &[2, 0, 0, 0, 1, 5]].concat();
+    assert_eq!(JournalEntry::decode(&entry).unwrap().rows, [(-1, &[1, 5][..])]);
+    seeds.push(entry);
     let updates = [Update::Reached(Default::default()), Update::Interrupted("gone".into())];
     seeds.extend(updates.map(|update| encode_update(&update).to_vec()));
     let schema = arrow::datatypes::Schema::empty().into();
@@ -24,6 +29,10 @@ fn shard_request() {
         }
         if let Ok(update) = decode_update(&input.to_vec().into(), &schema) {
             decode_update(&encode_update(&update), &schema).unwrap();
+        }
+        if let Ok(entry) = JournalEntry::decode(input) {
+            let rows: usize = entry.rows.iter().map(|(_, row)| 12 + row.len()).sum();
+            assert_eq!(20 + rows, input.len());
         }
         if let Ok(progress) = Progress::decode(input) {
             assert_eq!(Progress::decode(&progress.encode()), Ok(progress));

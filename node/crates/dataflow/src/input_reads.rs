@@ -1,0 +1,175 @@
+//! Reads the journal and the rows of another view's copy for one node, without a lock on that copy.
+
+use std::fmt;
+use std::sync::Arc;
+
+use alluvium_core::ids::ViewId;
+use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::{Changes, InputPosition, Journal, Output};
+use arrow::array::RecordBatch;
+use futures::stream::{BoxStream, Fuse};
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::Mutex;
+
+use crate::plan::{DataflowPlan, Input};
+use crate::store::StateStore;
+
+/// How far one node must read.
+#[derive(Clone, Debug)]
+pub(crate) struct Aim {
+    pub target: Source,
+    /// It outlives a statement that is cancelled, but not the process.
+    pub backfill: Option<Arc<Mutex<Backfill>>>,
+}
+
+/// The copy of an input, as it was while it was locked.
+#[derive(Clone, Debug)]
+pub(crate) struct Source {
+    pub view: ViewId,
+    pub plan: Arc<DataflowPlan>,
+    pub store: Arc<dyn StateStore>,
+    pub journal: Journal,
+    pub rows: i64,
+}
+
+pub(crate) struct Backfill {
+    pub present: Scan,
+    pub former: Option<Scan>,
+    /// Changes that have been read, and the number of those before them.
+    ready: Option<Changes>,
+    passed: u64,
+}
+
+/// A read of all rows of a source.
+pub(crate) struct Scan {
+    pub source: Source,
+    batches: Fuse<BoxStream<'static, Result<RecordBatch, SqlError>>>,
+    pending: RecordBatch,
+    count: i64,
+}
+
+/// The result of a read for one node.
+pub(crate) enum Next {
+    Changes(Changes),
+    /// The node has reached its aim.
+    End,
+    /// The input no longer has what the node needs.
+    Lost,
+}
+
+impl Source {
+    fn output(&self) -> &Output {
+        &self.plan.graph.output
+    }
+
+    pub fn continues(&self, position: &InputPosition) -> Result<bool, SqlError> {
+        self.journal.continues(&*self.store, position.place).map_err(SqlError::unavailable)
+    }
+
+    /// Reads from the journal. Its entries are recent and a read is short, so it runs inline.
+    pub fn read(
+        &self,
+        input: &Input,
+        position: &mut InputPosition,
+        rows_max: usize,
+    ) -> Result<Next, SqlError> {
+        if position.place == self.journal.end {
+            return Ok(Next::End);
+        }
+        let places = position.place..self.journal.end;
+        let read = self.output().read_journal(&*self.store, places, position.rows, rows_max);
+        let Some(read) = read.map_err(SqlError::unavailable)? else { return Ok(Next::Lost) };
+        position.place = read.place;
+        position.rows = read.rows;
+        Ok(Next::Changes(input.net(vec![read.changes])?))
+    }
+}
+
+impl Input {
+    /// Returns the sum of changes of the input, in the columns that the node reads.
+    fn net(&self, parts: Vec<Changes>) -> Result<Changes, SqlError> {
+        let parts = parts.into_iter().map(|part| part.project(&self.columns, self.rows.schema()));
+        Ok(self.rows.net(parts.collect::<Result<_, _>>()?)?)
+    }
+}
+
+impl Backfill {
+    pub fn new(present: Scan, former: Option<Scan>) -> Backfill {
+        Backfill { present, former, ready: None, passed: 0 }
+    }
+
+    /// Returns up to `rows_max` changes after the first `taken`, and none at the end. Returns
+    /// `None` if a scan has missed rows. Cancelling it loses nothing.
+    pub async fn read(
+        &mut self,
+        input: &Input,
+        taken: u64,
+        rows_max: usize,
+    ) -> Result<Option<Changes>, SqlError> {
+        loop {
+            if let Some(Changes { rows, weights }) = &self.ready {
+                let Some(first) = taken.checked_sub(self.passed) else { return Ok(None) };
+                let unread = weights.get(first as usize..).unwrap_or_default();
+                if !unread.is_empty() {
+                    let count = unread.len().min(rows_max);
+                    let rows = rows.slice(first as usize, count);
+                    return Ok(Some(Changes { rows, weights: unread[..count].to_vec() }));
+                }
+                self.passed += weights.len() as u64;
+                self.ready = None;
+            }
+
+            self.present.fill().await?;
+            let mut count = self.present.pending.num_rows();
+            let mut parts = Vec::new();
+            if let Some(former) = &mut self.former {
+                former.fill().await?;
+                let batches = [&former.pending, &self.present.pending];
+                // Any division is right. If the columns differ, fewer rows cancel.
+                let counts = former.source.output().overlap(batches);
+                let counts = counts.unwrap_or_else(|_| batches.map(RecordBatch::num_rows));
+                parts.push(former.take(counts[0], -1));
+                count = counts[1];
+            }
+            parts.push(self.present.take(count, 1));
+            if parts.iter().all(|part| part.weights.is_empty()) {
+                let mut scans = self.former.iter().chain([&self.present]);
+                let is_whole = scans.all(|scan| scan.count == scan.source.rows);
+                return Ok(Some(input.net(parts)?).filter(|_| is_whole));
+            }
+            self.ready = Some(input.net(parts)?);
+        }
+    }
+}
+
+impl fmt::Debug for Backfill {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Backfill").field("passed", &self.passed).finish_non_exhaustive()
+    }
+}
+
+impl Scan {
+    pub fn new(
+        source: &Source,
+        batches: BoxStream<'static, Result<RecordBatch, SqlError>>,
+    ) -> Scan {
+        let pending = RecordBatch::new_empty(Arc::clone(source.output().schema()));
+        Scan { source: source.clone(), batches: batches.fuse(), pending, count: 0 }
+    }
+
+    async fn fill(&mut self) -> Result<(), SqlError> {
+        if self.pending.num_rows() == 0
+            && let Some(batch) = self.batches.try_next().await?
+        {
+            self.pending = batch;
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, count: usize, weight: i64) -> Changes {
+        let rows = self.pending.slice(0, count);
+        self.pending = self.pending.slice(count, self.pending.num_rows() - count);
+        self.count += count as i64;
+        Changes { rows, weights: vec![weight; count] }
+    }
+}
