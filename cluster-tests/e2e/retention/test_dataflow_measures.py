@@ -2,25 +2,14 @@
 
 import subprocess
 import time
-import unittest
 from contextlib import closing
 from functools import partial
-from typing import Any
 
 from federation.servers import Node, once_available, until
-from transactions.cluster import killed, started
+from transactions.cluster import killed
 
 from .case import FLAGS
-
-SCHEMA = """
-CREATE STREAM orders (shop INT, cents BIGINT, tax BIGINT, at TIMESTAMPTZ NOT NULL)
-  WITH (partitions = {partitions}, event_time = 'at', retention = '1 second');
-CREATE TABLE shops (shop INT PRIMARY KEY, region TEXT);
-INSERT INTO shops VALUES (1, 'north'), (2, 'south'), (3, NULL)
-"""
-
-# The start of a minute, two hours ago.
-START = (int(time.time()) // 60 - 120) * 60
+from .measures import START, MeasureCase
 
 JOINED = "orders o JOIN shops s USING (shop)"
 TOTALS = "s.region, count(*) AS n, sum(o.cents)::BIGINT AS cents"
@@ -37,44 +26,7 @@ def minutes(*added: str, rest: str = "") -> str:
     return f"WITH (final_after = '10 seconds') AS SELECT {columns} FROM orders o GROUP BY 1 {rest}"
 
 
-class DataflowMeasures(unittest.TestCase):
-    def start(self, node_count: int, partitions: int = 2, **views: str) -> list[Node]:
-        """Each shop has an order that has expired. Later orders do not expire."""
-        nodes = [Node(f"--name=n{number}", *FLAGS) for number in range(node_count)]
-        self.enterContext(started(nodes))
-        node = nodes[0]
-        for statement in SCHEMA.format(partitions=partitions).split(";"):
-            node.sql(statement)
-        for name, rest in views.items():
-            node.sql(f"CREATE MATERIALIZED VIEW {name} {rest}")
-        for shop, cents, second in [(1, 900, 0), (2, 800, 30), (3, 700, 100)]:
-            self.order(node, shop, cents, second)
-        for each in nodes:
-            until(partial(self.assert_rows, each, "SELECT count(*) FROM orders", (0,)))
-        node.sql("ALTER STREAM orders SET (retention = '30 days')")
-        return nodes
-
-    def order(self, node: Node, shop: int, cents: int, second: int = 110) -> None:
-        """The tax is a tenth, and null for less than ten cents."""
-        tax = cents // 10 or "NULL"
-        at = f"to_timestamp({START + second})"
-        node.sql(f"INSERT INTO orders VALUES ({shop}, {cents}, {tax}, {at})")
-
-    def assert_rows(self, node: Node, query: str, *rows: tuple[Any, ...]) -> None:
-        """A read may fail while state is copied, but the first that succeeds must be right."""
-        self.assertCountEqual(once_available(partial(node.sql, query)), rows, query)
-
-    def replace(self, node: Node, **views: str) -> str:
-        """Replaces some views, waits for their switch, and returns the notices."""
-        notices = ""
-        for name, rest in views.items():
-            notices += node.noticed(f"CREATE OR REPLACE MATERIALIZED VIEW {name} {rest}")[1]
-        self.await_switch(node)
-        return notices
-
-    def await_switch(self, node: Node) -> None:
-        until(lambda: not any(row[7] for row in node.sql("SHOW VIEWS")))
-
+class DataflowMeasures(MeasureCase):
     def test_old_columns_follow_a_shop_and_new_ones_say_from_when_they_count(self) -> None:
         [node] = self.start(1, v=regions())
         node.sql("CREATE INDEX by_cents ON v (cents)")
@@ -157,7 +109,7 @@ class DataflowMeasures(unittest.TestCase):
 
     def test_final_windows_stay_and_open_ones_go_on(self) -> None:
         final = "EMIT FINAL AFTER '10 seconds'"
-        [node] = self.start(1, partitions=1, live=minutes(), sent=minutes(rest=final))
+        [node] = self.start(1, 1, live=minutes(), sent=minutes(rest=final))
         self.replace(node, live=minutes(MOST), sent=minutes(MOST, rest=final))
         self.assert_rows(node, "SELECT n, most FROM live", (2, None), (1, None))
         self.assert_rows(node, "SELECT n, most FROM sent", (2, None))
@@ -177,7 +129,7 @@ class DataflowMeasures(unittest.TestCase):
             return minutes(*added).replace("WITH (", "WITH (idle_after = '3 seconds', ")
 
         # The orders lag far behind the clock, but never pause.
-        [node] = self.start(1, partitions=1)
+        [node] = self.start(1, 1)
         node.sql("ALTER STREAM orders SET (retention = '1 second')")
         node.sql(f"CREATE MATERIALIZED VIEW v {idle()}")
         deadline = time.monotonic() + 3.5

@@ -1,4 +1,5 @@
-//! Derives the copy of a generation from this node's copy of its predecessor (ADR 0024).
+//! Derives the copy of a generation from this node's copy of its predecessor (ADR 0024). The holder
+//! of a shard may first have to import that copy.
 //!
 //! 1. The predecessor advances over all acknowledged events, and is [forked](crate::fork).
 //! 2. A [`Succession`] copies the kept state from the fork, and replays its rows.
@@ -70,8 +71,10 @@ impl Stepper<'_> {
 
         // Find the quarantined rows of the operators that go. The new ones count theirs again.
         let mut dropped = Vec::new();
-        if former.progress.quarantined != 0 && !heritage.kept.groups.is_empty() {
-            let trial = Succession::trial(&former.plan.graph, &heritage.kept, &former.progress);
+        let (graph, former_graph) = (&self.plan.graph, &former.plan.graph);
+        if let Some(trial) =
+            Succession::trial(graph, former_graph, &heritage.kept, &former.progress)
+        {
             (state, _) = self.succeed(state, &former, &former.plan, trial).await?;
             let take_reasons = move || {
                 let reasons = quarantine(&*state.store, usize::MAX);
@@ -83,7 +86,7 @@ impl Stepper<'_> {
 
         // Copy and replay. A graph that is the first to read the time begins at the present.
         let mut succession =
-            Succession::new(&self.plan.graph, &heritage.kept, &former.progress, dropped);
+            Succession::new(graph, former_graph, &heritage.kept, &former.progress, dropped);
         succession.progress.time = self.time.map(|now| former.progress.time.unwrap_or(now));
         let (mut state, mut progress) = self.succeed(state, &former, self.plan, succession).await?;
 
@@ -107,16 +110,19 @@ impl Stepper<'_> {
         Ok(state)
     }
 
-    /// Advances the predecessor over all acknowledged events. Returns a fork of it, and its pins.
+    /// Advances the predecessor over all acknowledged events. Returns a fork of it, and pins of the
+    /// inputs of both generations.
     async fn fork_predecessor(&self, view: &View) -> Result<(Former, Pins), SqlError> {
         let maintainer = Maintainer { host: self.host, time: None, closed: None };
-        let plan = self.host.plan_of(view)?;
+        let plan = self.host.plan_of(view)?.of_shard(self.plan.shard)?;
         let acknowledged = self.host.pin_inputs(&plan, &Freshness::Linearizable).await?;
         let (state, progress) = maintainer.lock(view, &plan).await?;
         let pins = maintainer.pin_beyond(&plan, &progress, &acknowledged).await?;
         let mut state = maintainer.advance(view, &plan, state, &pins).await?;
         let progress = state.progress.clone().ok_or_else(|| changed(view))?;
         let fork = state.fork().await;
+        drop(state);
+        let pins = maintainer.pin_beyond(self.plan, &progress, &pins).await?;
         Ok((Former { plan, fork, progress }, pins))
     }
 

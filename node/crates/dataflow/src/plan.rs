@@ -69,6 +69,8 @@ pub struct Heritage {
     pub scans: usize,
     /// The first events that the other scans read.
     pub starts: Positions,
+    /// The calls of the query's aggregates as a user would write them, as the lineage numbers them.
+    pub measures: Vec<String>,
 }
 
 impl DataflowPlan {

@@ -226,11 +226,11 @@ fn bytes_of(words: &str) -> Bytes {
 }
 
 /// Returns a plan of version 2, whose query and only part are `node`.
-pub fn with_parts(node: &str, kept: u32) -> Bytes {
-    let places = "+1 #1 =0 =1";
+pub fn with_parts(node: &str, kept: u32, reading: &str) -> Bytes {
+    let parts = format!("#1 {node} +0 +1 =7 ={kept} {reading} #1 count(*)");
     let starts = "#1 =4 #1 #0 =20";
     let cut = "#41 +2 =0 =0 =0 #0 #0 #0 #0";
-    bytes_of(&format!("+2 #0 #0 {node} #0 #1 {node} ={kept} {places} {starts} {cut}"))
+    bytes_of(&format!("+2 #0 #0 {node} #0 {parts} {starts} {cut}"))
 }
 
 #[tokio::test]
@@ -238,9 +238,12 @@ async fn the_parts_of_a_plan_keep_their_stored_form() {
     let world = numbers().await;
     let reencode = reencoder(&world);
     let node = "empty +0 #0 #0";
-    assert_eq!(reencode(&with_parts(node, 1)), Ok(with_parts(node, 1)));
-    assert!(reencode(&with_parts(node, 0)).is_err());
-    assert!(reencode(&with_parts(node, 2)).is_err());
+    for reading in ["groups #1 =2 =0 #1 =0 =1", "result", "sessions #2 =1 =0"] {
+        let bytes = with_parts(node, 1, reading);
+        assert_eq!(reencode(&bytes), Ok(bytes));
+    }
+    assert!(reencode(&with_parts(node, 0, "result")).is_err());
+    assert!(reencode(&with_parts(node, 2, "result")).is_err());
 }
 
 #[tokio::test]

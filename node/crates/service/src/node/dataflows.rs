@@ -84,6 +84,11 @@ pub(super) fn holds(node: &Node, view: &View, shard: u32) -> bool {
     node.cluster.shard_holders(view, shard).contains(&node.cluster.me())
 }
 
+/// Returns true if this node derives a shard of `heir` from that of generation `former`.
+fn inherits(node: &Node, heir: &View, former: ViewId, shard: u32) -> bool {
+    heir.lineage.as_ref().is_some_and(|it| it.predecessor == former) && holds(node, heir, shard)
+}
+
 impl Supervisor {
     /// Makes the tasks and the copies match the catalog and the placement of shards.
     async fn pass(&mut self) {
@@ -113,6 +118,7 @@ impl Supervisor {
             LEFT_SHARD_KEPT <= since.elapsed()
                 && !self.dataflows.was_read_within(view, shard, LEFT_SHARD_KEPT)
                 && histories.can_spare(view, me)
+                && !views.values().any(|(heir, _)| inherits(&self.node, heir, view, shard))
         });
         let mut gone = Vec::from_iter(expired.map(|(id, _)| id));
         let is_dropped = |(view, _): &CopyId| !views.contains_key(view) && !tables.contains(view);

@@ -41,7 +41,7 @@ pub(super) enum Purpose<'a> {
     /// It takes events again whose rows an erasure has removed.
     Restore,
     /// It passes stored rows to the new nodes of a successor.
-    Replay(&'a Replay),
+    Replay(&'a Replay<'a>),
 }
 
 impl<'a> Purpose<'a> {
@@ -101,13 +101,12 @@ pub(super) fn step_with(
     progress: &mut Progress,
     limits: &Limits,
 ) -> Result<Stepped, StepError> {
-    // The nodes from `first_new` on have never run.
-    let mut first_new = if progress.usage.is_empty() { 0 } else { graph.nodes.len() };
+    let mut is_first = progress.usage.is_empty();
     progress.usage.resize(graph.nodes.len() + 1, Usage::default());
     let mut context = Context::new(limits);
-    if let Purpose::Replay(Replay::Begin { first, dropped }) = purpose {
-        first_new = *first;
-        dropped.iter().for_each(|(reason, count)| context.quarantine(reason, -count));
+    if let Purpose::Replay(replay) = purpose {
+        is_first = replay.rows.is_none();
+        context.quarantined.clone_from(&replay.quarantined);
     }
     let mut writes = Writes::default();
     let resumed = progress.deferred.last().copied();
@@ -116,13 +115,12 @@ pub(super) fn step_with(
     // Run the operators. Each node comes after its inputs, so their changes are ready.
     let mut outputs: Vec<Changes> = Vec::with_capacity(graph.nodes.len());
     for ((id, node), usage) in (0..OUTPUT_NODE).zip(&graph.nodes).zip(&mut progress.usage) {
-        if let Purpose::Replay(Replay::Rows(replayed, changes)) = purpose
-            && *replayed == usize::from(id)
+        if let Purpose::Replay(replay) = purpose
+            && let Some(changes) = replay.output(id.into(), &node.schema)
         {
-            outputs.push(expiring.hold(id, changes.clone())?);
+            outputs.push(expiring.hold(id, changes)?);
             continue;
         }
-        let is_first = first_new <= usize::from(id);
         let inputs: Vec<&Changes> = node.inputs.iter().map(|input| &outputs[*input]).collect();
         let revised = purpose.revise(id.into(), &inputs)?;
         let inputs = revised.as_ref().map_or(inputs, |revised| revised.iter().collect());

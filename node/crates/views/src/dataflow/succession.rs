@@ -1,4 +1,4 @@
-//! Derives the state of a graph from that of a *former* one, whose first nodes it has kept.
+//! Derives the state of a graph from that of a *former* one, some of whose nodes it has kept.
 //!
 //! 1. The entries of the kept nodes are copied.
 //! 2. The rows that those nodes have passed on so far are *replayed* into the nodes that follow
@@ -10,24 +10,27 @@
 //! frontiers, wherever the former copy stood. No sweep runs before the replay has ended, because
 //! the replayed rows may be older than the horizon.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
 
 use super::changes::Changes;
 use super::codec::RowCodec;
-use super::context::{Limits, StepError};
+use super::context::{Context, Limits, StepError};
 use super::expiry::SWEEP;
 use super::graph::{Graph, NodeId, Operator};
+use super::kept::{Kept, KeptRows, KeptSessions};
 use super::output::{INDEX_PART, OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::{Progress, Usage};
 use super::schedule::{SchedulePart, TIME_BYTES};
 use super::state::{Copies, ENTRY_OVERHEAD, StorageError, Stored, Writes, prefix_of};
 use super::step::{Purpose, step_with};
+use super::{map, upsert};
 
 /// The memory that a step needs for each byte of the former state that it reads.
 const MEMORY_PER_BYTE: usize = 16;
@@ -36,16 +39,6 @@ const MEMORY_PER_BYTE: usize = 16;
 const PREFIX_BYTES: usize = 4;
 
 type Entries = Vec<(Vec<u8>, Vec<u8>)>;
-
-/// The part of a graph that is the same in the former one.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
-    /// The number of leading nodes.
-    pub nodes: usize,
-    /// The aggregates among them that lead to the other nodes. Without any, all of the former graph
-    /// is kept, and its result does.
-    pub groups: Vec<NodeId>,
-}
 
 /// The position that the kept nodes have, while the others are catching up with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,44 +59,64 @@ pub struct GraphState<'a> {
 }
 
 /// What a step gets instead of events.
-pub(super) enum Replay {
-    /// Runs the nodes from this one on for the first time.
-    Begin {
-        first: NodeId,
-        /// The number of rows that the dropped nodes had quarantined, by reason.
-        dropped: Vec<(String, i64)>,
-    },
-    /// Passes on changes of a kept node.
-    Rows(NodeId, Changes),
+pub(super) struct Replay<'a> {
+    /// The changes that a node passes on. Without them, the nodes run for the first time.
+    pub rows: Option<(NodeId, Changes)>,
+    /// The change in the number of quarantined rows, by reason.
+    pub quarantined: BTreeMap<String, i64>,
+    /// The nodes that do not run.
+    idle: &'a BTreeSet<NodeId>,
 }
 
 /// The work that remains of the first two stages, and the progress of the new state.
 #[derive(Clone, Debug)]
 pub struct Succession {
     tasks: VecDeque<Task>,
+    /// The nodes that have had the replayed rows.
+    idle: BTreeSet<NodeId>,
     /// The progress after the last step.
     pub progress: Progress,
 }
 
 #[derive(Clone, Debug)]
 enum Task {
-    /// See [`Replay::Begin`].
-    Begin(NodeId, Vec<(String, i64)>),
-    /// Reads the former entries in `[start, end)`.
-    Read { start: Vec<u8>, end: Vec<u8>, contents: Contents },
+    /// Runs the new nodes for the first time, and takes these rows out of the quarantine.
+    Begin(Vec<(String, i64)>),
+    /// Reads the former entries in `[start, end)`, which are for `node` of the new graph.
+    Read { start: Vec<u8>, end: Vec<u8>, node: NodeId, contents: Contents },
 }
 
 /// What some entries of the former state are.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum Contents {
     /// State that stays as it is.
     State,
-    /// The groups of a node.
-    Groups(NodeId),
-    /// The result, which this node has computed.
-    Result(NodeId),
-    /// The rows of a node that are not final yet.
-    Held(NodeId),
+    /// The groups of an aggregate, or the rows of a table.
+    Rows,
+    /// The result.
+    Result,
+    /// The result of sessions, as of a horizon.
+    Sessions(KeptSessions, Option<Time>),
+    /// The rows in a schedule of the outlet at the start of a path.
+    Scheduled(SchedulePart, Vec<NodeId>),
+}
+
+impl Replay<'_> {
+    /// Returns the changes of a node, unless its operator runs.
+    pub fn output(&self, node: NodeId, schema: &SchemaRef) -> Option<Changes> {
+        match &self.rows {
+            Some((replayed, changes)) if *replayed == node => Some(changes.clone()),
+            _ => self.idle.contains(&node).then(|| Changes::none(schema)),
+        }
+    }
+}
+
+impl Task {
+    /// Reads one part of the former node `origin`.
+    fn part(origin: NodeId, part: u16, node: NodeId, contents: Contents) -> Task {
+        let [start, end] = [part, part + 1].map(|part| prefix_of(origin as u16, part));
+        Task::Read { start, end, node, contents }
+    }
 }
 
 impl Succession {
@@ -112,22 +125,32 @@ impl Succession {
     #[must_use]
     pub fn new(
         graph: &Graph,
+        former_graph: &Graph,
         kept: &Kept,
         former: &Progress,
         dropped: Vec<(String, i64)>,
     ) -> Succession {
-        // The outlet of the last kept node moves to the new result, so its schedules are left out.
-        let last = kept.nodes as u16 - 1;
-        let copied = [
-            (prefix_of(0, 0), prefix_of(last, SchedulePart::Retained as u16)),
-            (prefix_of(last, SchedulePart::RightKeys as u16), prefix_of(last + 1, 0)),
-            (prefix_of(OUTPUT_NODE, QUARANTINE_PART), prefix_of(OUTPUT_NODE, INDEX_PART)),
-        ];
-        let copies =
-            copied.map(|(start, end)| Task::Read { start, end, contents: Contents::State });
-        let mut tasks = VecDeque::from(copies);
-        tasks.push_back(Task::Begin(kept.nodes, dropped));
-        tasks.extend(replays(kept));
+        // The outlet of the former result moves to the new one, so its schedules are left out.
+        let origins = kept.origins(graph, former_graph);
+        let outlet = former_graph.path_from_outlet().map(|path| path[0]);
+        let mut tasks = VecDeque::new();
+        let mut copy = |node, start, end| {
+            tasks.push_back(Task::Read { start, end, node, contents: Contents::State });
+        };
+        for (&node, &origin) in &origins {
+            let at = |part: u16| prefix_of(origin as u16, part);
+            let end = prefix_of(origin as u16 + 1, 0);
+            if outlet == Some(origin) {
+                copy(node, at(0), at(SchedulePart::Retained as u16));
+                copy(node, at(SchedulePart::RightKeys as u16), end);
+            } else {
+                copy(node, at(0), end);
+            }
+        }
+        let [start, end] = [QUARANTINE_PART, INDEX_PART].map(|part| prefix_of(OUTPUT_NODE, part));
+        copy(OUTPUT_NODE.into(), start, end);
+        tasks.push_back(Task::Begin(dropped));
+        tasks.extend(replays(kept, former_graph, former));
 
         let inherited = Inherited {
             frontiers: former.frontiers.clone(),
@@ -136,20 +159,38 @@ impl Succession {
         let progress = Progress {
             quarantined: former.quarantined,
             frontiers: former.frontiers.clone(),
-            marks: former.marks.without_horizon(),
+            marks: former.marks.renumbered(&origins).without_horizon(),
             inherited: Some(inherited),
             ..before_first_step(graph, former)
         };
-        Succession { tasks, progress }
+        let mut idle = origins.into_keys().collect();
+        if let KeptRows::Groups(_) = kept.rows {
+            idle = graph.idle_nodes(idle);
+        }
+        Succession { tasks, idle, progress }
     }
 
-    /// Begins to replay the rows into the former graph itself, over an empty state. Its quarantine
-    /// then has the rows that have failed in the nodes which are not kept.
+    /// Begins to replay the kept groups and the rows of tables into the former graph itself, over
+    /// an empty state. Its quarantine then has the rows that have failed in the nodes which are not
+    /// kept. Returns `None` if there are no such rows.
     #[must_use]
-    pub fn trial(former_graph: &Graph, kept: &Kept, former: &Progress) -> Succession {
-        let mut tasks = VecDeque::from([Task::Begin(kept.nodes, Vec::new())]);
-        tasks.extend(replays(kept));
-        Succession { tasks, progress: before_first_step(former_graph, former) }
+    pub fn trial(
+        graph: &Graph,
+        former_graph: &Graph,
+        kept: &Kept,
+        former: &Progress,
+    ) -> Option<Succession> {
+        let KeptRows::Groups(groups) = &kept.rows else { return None };
+        let is_table =
+            |id: &NodeId| matches!(former_graph.nodes[*id].operator, Operator::Upsert(_));
+        let tables = (0..former_graph.nodes.len()).filter(is_table);
+        let replayed = BTreeSet::from_iter(tables.chain(groups.values().copied()));
+        let mut tasks = VecDeque::from([Task::Begin(Vec::new())]);
+        tasks.extend(replayed.into_iter().map(|node| Task::part(node, 0, node, Contents::Rows)));
+        let idle =
+            former_graph.idle_nodes(kept.origins(graph, former_graph).into_values().collect());
+        let progress = before_first_step(former_graph, former);
+        (former.quarantined != 0).then_some(Succession { tasks, idle, progress })
     }
 
     /// Returns true if no step is left.
@@ -170,67 +211,76 @@ impl Succession {
         limits: &Limits,
     ) -> Result<Writes, StepError> {
         let task = if self.progress.deferred.is_empty() { self.tasks.pop_front() } else { None };
-        let (start, end, contents) = match task {
-            None => return self.run(own, None, limits),
-            Some(Task::Begin(first, dropped)) => {
-                return self.run(own, Some(&Replay::Begin { first, dropped }), limits);
+        let mut replay = Replay { rows: None, quarantined: BTreeMap::new(), idle: &self.idle };
+        let (start, end, node, contents) = match task {
+            None => return run(own, Purpose::Advance, &mut self.progress, limits),
+            Some(Task::Begin(dropped)) => {
+                replay.quarantined.extend(dropped.into_iter().map(|(why, count)| (why, -count)));
+                return run(own, Purpose::Replay(&replay), &mut self.progress, limits);
             }
-            Some(Task::Read { start, end, contents }) => (start, end, contents),
+            Some(Task::Read { start, end, node, contents }) => (start, end, node, contents),
         };
 
         // Read a slice, and leave the rest to the next step.
         let bytes_max = limits.bytes_max / MEMORY_PER_BYTE;
         let (entries, next) = read(former.stored, &start, &end, entries_max, bytes_max)?;
         if let Some(start) = next {
-            self.tasks.push_front(Task::Read { start, end, contents });
+            self.tasks.push_front(Task::Read { start, end, node, contents: contents.clone() });
         }
 
         // Copy the entries, or replay their rows.
-        let (node, changes) = match contents {
-            Contents::State => return Ok(self.copy(entries)),
-            Contents::Groups(node) => (node, group_rows(former.graph, node, entries)?),
-            Contents::Result(node) => {
-                (node, counted_rows(&former.graph.output.codec, PREFIX_BYTES, &entries)?)
+        let result = || counted_rows(&former.graph.output.codec, PREFIX_BYTES, &entries);
+        let changes = match contents {
+            Contents::State => return Ok(self.copy(node, entries)),
+            Contents::Rows => stored_rows(&own.graph.nodes[node].operator, entries)?,
+            Contents::Result => result()?,
+            Contents::Sessions(sessions, horizon) => {
+                let schema = &own.graph.nodes[node].schema;
+                let rows = sessions.with_last_times(former, horizon, result()?, schema)?;
+                unretained(former.graph, rows)?
             }
-            Contents::Held(node) => {
-                let codec = RowCodec::new(&former.graph.nodes[node].schema, &[])?;
-                (node, counted_rows(&codec, PREFIX_BYTES + TIME_BYTES, &entries)?)
+            Contents::Scheduled(part, path) => {
+                let mut context = Context::new(limits);
+                let rows = scheduled_rows(own.graph, &path, &entries, &mut context)?;
+                // The other rows have taken the path before.
+                if let SchedulePart::Held = part {
+                    replay.quarantined = context.quarantined;
+                }
+                rows
             }
         };
         let schema = &own.graph.nodes[node].schema;
         let changes = Changes::of(schema, changes.rows.columns().to_vec(), changes.weights)?;
-        self.run(own, Some(&Replay::Rows(node, changes)), limits)
+        replay.rows = Some((node, changes));
+        run(own, Purpose::Replay(&replay), &mut self.progress, limits)
     }
 
-    fn copy(&mut self, entries: Entries) -> Writes {
+    fn copy(&mut self, node: NodeId, mut entries: Entries) -> Writes {
         // The quarantine counts towards the result, whose usage comes last.
         let result = self.progress.usage.len() - 1;
-        for (key, value) in &entries {
-            let node = usize::from(u16::from_be_bytes([key[0], key[1]]));
+        for (key, value) in &mut entries {
+            key[..2].copy_from_slice(&(node as u16).to_be_bytes());
             self.progress.usage[node.min(result)].add(key.len() + value.len());
         }
         Writes { puts: entries, deletes: Vec::new() }
     }
+}
 
-    /// Runs a step without events.
-    fn run(
-        &mut self,
-        own: GraphState<'_>,
-        replay: Option<&Replay>,
-        limits: &Limits,
-    ) -> Result<Writes, StepError> {
-        let GraphState { graph, stored } = own;
-        let sources =
-            graph.nodes.iter().filter(|node| matches!(node.operator, Operator::Source(_)));
-        let events =
-            Vec::from_iter(sources.map(|node| RecordBatch::new_empty(node.schema.clone())));
-        let purpose = replay.map_or(Purpose::Advance, Purpose::Replay);
-        let stepped = step_with(graph, &events, purpose, stored, &mut self.progress, limits)?;
+/// Runs a step without events.
+fn run(
+    own: GraphState<'_>,
+    purpose: Purpose<'_>,
+    progress: &mut Progress,
+    limits: &Limits,
+) -> Result<Writes, StepError> {
+    let GraphState { graph, stored } = own;
+    let sources = graph.nodes.iter().filter(|node| matches!(node.operator, Operator::Source(_)));
+    let events = Vec::from_iter(sources.map(|node| RecordBatch::new_empty(node.schema.clone())));
+    let stepped = step_with(graph, &events, purpose, stored, progress, limits)?;
 
-        // The first step after the succession defers the sweep again.
-        self.progress.deferred.remove(&SWEEP);
-        Ok(stepped.writes)
-    }
+    // The first step after the succession defers the sweep again.
+    progress.deferred.remove(&SWEEP);
+    Ok(stepped.writes)
 }
 
 impl Progress {
@@ -251,21 +301,26 @@ fn before_first_step(graph: &Graph, former: &Progress) -> Progress {
 }
 
 /// Returns the tasks that replay all rows of the kept nodes.
-fn replays(kept: &Kept) -> Vec<Task> {
-    let part = |node: u16, part: u16, contents: Contents| Task::Read {
-        start: prefix_of(node, part),
-        end: prefix_of(node, part + 1),
-        contents,
-    };
-    if !kept.groups.is_empty() {
-        let groups = kept.groups.iter();
-        return groups.map(|node| part(*node as u16, 0, Contents::Groups(*node))).collect();
-    }
+fn replays(kept: &Kept, former_graph: &Graph, former: &Progress) -> Vec<Task> {
     let last = kept.nodes - 1;
-    vec![
-        part(OUTPUT_NODE, ROWS_PART, Contents::Result(last)),
-        part(last as u16, SchedulePart::Held as u16, Contents::Held(last)),
-    ]
+    let result = |contents| Task::part(OUTPUT_NODE.into(), ROWS_PART, last, contents);
+    let scheduled = |part: SchedulePart| {
+        let path = former_graph.path_from_outlet()?;
+        Some(Task::part(path[0], part as u16, last, Contents::Scheduled(part, path)))
+    };
+    let groups = |(node, origin): (&NodeId, &NodeId)| Task::part(*origin, 0, *node, Contents::Rows);
+    let mut tasks = Vec::new();
+    match &kept.rows {
+        KeptRows::Groups(nodes) => return nodes.iter().map(groups).collect(),
+        KeptRows::Result => tasks.push(result(Contents::Result)),
+        KeptRows::Sessions(sessions) => {
+            tasks.push(groups((&sessions.group, &sessions.group)));
+            tasks.push(result(Contents::Sessions(sessions.clone(), former.marks.horizon)));
+            tasks.extend(scheduled(SchedulePart::Retained));
+        }
+    }
+    tasks.extend(scheduled(SchedulePart::Held));
+    tasks
 }
 
 /// Returns the first entries of a range, at least one if it has any, and the key after them.
@@ -291,9 +346,14 @@ fn read(
     Ok((entries, next))
 }
 
-/// Returns the rows that an aggregate has reported for the groups with these entries.
-fn group_rows(graph: &Graph, node: NodeId, mut entries: Entries) -> Result<Changes, StepError> {
-    let Operator::Group(group) = &graph.nodes[node].operator else {
+/// Returns the rows that an aggregate or a table has passed on for these entries.
+fn stored_rows(operator: &Operator, mut entries: Entries) -> Result<Changes, StepError> {
+    if let Operator::Upsert(table) = operator {
+        let rows = entries.iter().map(|(_, entry)| upsert::decode(entry).map(|(_, row)| row));
+        let rows = table.output.decode(rows.collect::<Result<Vec<_>, _>>()?)?;
+        return Ok(Changes { rows, weights: vec![1; entries.len()] });
+    }
+    let Operator::Group(group) = operator else {
         return Err(StorageError("the former state has other operators".into()).into());
     };
     for (key, _) in &mut entries {
@@ -302,6 +362,36 @@ fn group_rows(graph: &Graph, node: NodeId, mut entries: Entries) -> Result<Chang
     let (mut changes, _) = group.retractions(&entries)?;
     changes.weights.fill(1);
     Ok(changes)
+}
+
+/// Returns the rows in a schedule of the first node of a path, as its last node would give them.
+fn scheduled_rows(
+    graph: &Graph,
+    path: &[NodeId],
+    entries: &[(Vec<u8>, Vec<u8>)],
+    context: &mut Context<'_>,
+) -> Result<Changes, StepError> {
+    let codec = RowCodec::new(&graph.nodes[path[0]].schema, &[])?;
+    let mut rows = counted_rows(&codec, PREFIX_BYTES + TIME_BYTES, entries)?;
+    for node in path[1..].iter().map(|id| &graph.nodes[*id]) {
+        rows = match &node.operator {
+            _ if rows.is_empty() => Changes::none(&node.schema),
+            Operator::Filter(condition) => map::filter(condition, &rows, context)?,
+            Operator::Project(columns) => map::project(columns, &node.schema, &rows, context)?,
+            _ => unreachable!("only filters and projections follow the outlet"),
+        };
+    }
+    Ok(rows)
+}
+
+/// Leaves out the sessions that the schedule of a retention has too, with their true last times.
+fn unretained(former: &Graph, sessions: Changes) -> Result<Changes, StepError> {
+    if former.expiry.outlets.iter().all(|outlet| outlet.rule.retention.is_none()) {
+        return Ok(sessions);
+    }
+    let lasts = sessions.rows.column(sessions.rows.num_columns() - 1);
+    let timeless = (0..sessions.len()).filter(|row| lasts.is_null(*row)).map(|row| row as u32);
+    Ok(sessions.take(&Vec::from_iter(timeless))?)
 }
 
 /// Returns the rows of entries that have a row after `skipped` bytes of their key, and its copies.

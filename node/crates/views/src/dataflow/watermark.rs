@@ -344,6 +344,17 @@ impl Marks {
         Some((graph.source_of(slowest.gate), slowest.partition))
     }
 
+    /// Returns the marks for a graph whose kept nodes have these former nodes.
+    #[must_use]
+    pub fn renumbered(&self, origins: &BTreeMap<NodeId, NodeId>) -> Marks {
+        let mut partitions = BTreeMap::new();
+        for (&node, &origin) in origins {
+            let known = self.partitions.range((origin as u16, 0)..=(origin as u16, u32::MAX));
+            partitions.extend(known.map(|((_, number), mark)| ((node as u16, *number), *mark)));
+        }
+        Marks { partitions, ..self.clone() }
+    }
+
     /// Returns the marks for a graph with further gates, which have yet to see any event.
     pub(super) fn without_horizon(&self) -> Marks {
         let closed = Closed { since: self.closed.since, until: Time::default() };

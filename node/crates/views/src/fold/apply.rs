@@ -27,7 +27,10 @@ impl ViewState {
         } else {
             batch.marks.after(self.row.newest)
         };
-        let batch = self.without_expired(batch, newest)?;
+        let mut batch = self.without_expired(batch, newest)?;
+        if self.sessions.are_fixed {
+            batch = self.within_sessions(batch, stored)?;
+        }
         let failed = if self.layout.session_gap().is_some() {
             self.apply_sessions(&batch, stored)?
         } else {

@@ -244,7 +244,15 @@ impl Conversion {
             ..former.clone()
         };
         let layout = Arc::new(Layout::new(Arc::new(definition))?);
-        Ok(Replay { state: ViewState::at(layout, row, limits)?, former })
+        let mut state = ViewState::at(layout, row, limits)?;
+
+        // A session can outlast the view's retention, so its early events would be too late for the
+        // present watermark. That begins again, and the sessions that are left select the events.
+        if self.sources.contains(&None) && self.layout.session_gap().is_some() {
+            state.row.newest = None;
+            state.sessions.are_fixed = true;
+        }
+        Ok(Replay { state, former })
     }
 }
 

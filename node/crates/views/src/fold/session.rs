@@ -11,6 +11,8 @@
 use std::collections::{BTreeMap, HashSet};
 use std::ops::ControlFlow;
 
+use arrow::array::BooleanArray;
+
 use super::error::FoldError;
 use super::evaluate::EvaluatedBatch;
 use super::resident::{Copied, SlotStatus};
@@ -43,6 +45,8 @@ pub(super) struct Sessions {
     pub index: Option<BTreeMap<Vec<u8>, u32>>,
     /// For each group, the start time from which all its sessions are resident.
     known: BTreeMap<Vec<u8>, i64>,
+    /// True if the sessions have had the events before, so that none may begin or grow.
+    pub are_fixed: bool,
 }
 
 impl Sessions {
@@ -168,6 +172,33 @@ impl ViewState {
             self.sessions.index = None;
         }
         Ok(failed)
+    }
+
+    /// Leaves out the rows that lie in no session, because retention has dropped theirs.
+    pub(super) fn within_sessions(
+        &mut self,
+        batch: EvaluatedBatch,
+        stored: &dyn StoredGroups,
+    ) -> Result<EvaluatedBatch, FoldError> {
+        let Some(window) = &self.layout.window else { return Ok(batch) };
+        let times = window.micros(&batch.groups[self.layout.window_position()])?;
+        let Encoded::Bytes { bytes, ends } = self.layout.codec.encode(&batch.groups, batch.rows)?
+        else {
+            unreachable!("the key of a session is not a number")
+        };
+        let mut is_within = vec![true; batch.rows];
+        let mut key_start = 0;
+        for (row, &end) in ends.iter().enumerate() {
+            let key = &bytes[std::mem::replace(&mut key_start, end)..end];
+            let Some(time) = times[row] else { continue };
+            let (prefix, _) = self.layout.session_in(key)?;
+            let offset = self.row.next.0 + batch.place(row) as u64;
+            let arrival = Arrival { prefix, time, offset, cutoff: None };
+            self.load_nearby(&arrival, stored)?;
+            let session = self.near(&arrival)?.before;
+            is_within[row] = session.is_some_and(|slot| time <= self.resident.last(slot));
+        }
+        Ok(batch.keep(&BooleanArray::from(is_within)))
     }
 
     fn join_all(

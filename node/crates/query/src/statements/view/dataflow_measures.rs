@@ -11,6 +11,7 @@ use alluvium_core::meta::holds::{Holds, Inputs, Positions};
 use alluvium_core::meta::{DataflowHeir, StorePlan};
 use alluvium_core::time::Time;
 use alluvium_core::view::{StoredPlan, View, ViewDefinition, ViewOptions};
+use alluvium_dataflow::maintainer::frontiers;
 use alluvium_dataflow::pins::PartitionPin;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::ranges::Pins;
@@ -21,9 +22,7 @@ use alluvium_views::dataflow::Progress;
 use super::measures::late_text;
 use crate::context::Context;
 use crate::host::Freshness;
-use crate::views::dataflow::last_aggregate;
 use crate::views::dataflow::stored::{HeirPlan, Predecessor};
-use crate::views::fold::maintained_part::text;
 use crate::views::{CompiledView, ExplainRow};
 
 /// Returns the replacement that inherits the state of `view`, which compiles to `known`, and
@@ -34,7 +33,6 @@ pub(super) async fn inherit(
     view: &View,
     known: &CompiledView,
     definition: &ViewDefinition,
-    compiled: &CompiledView,
 ) -> Result<Option<(DataflowHeir, Vec<String>)>, SqlError> {
     let (Some(plan), Some(stored)) = (&known.dataflow, &view.plan) else { return Ok(None) };
     let Some(holds) = context.host.view_holds() else { return Ok(None) };
@@ -49,21 +47,22 @@ pub(super) async fn inherit(
     let cut = Box::pin(watermarks(context, view, plan, &pins)).await?;
     let predecessor = Predecessor { stored: &stored.bytes, plan, starts: &starts, cut: &cut };
     let planned = context.compiler.heir(definition, known, &predecessor, &streams, &views)?;
-    let Some(HeirPlan { bytes, sources }) = planned else { return Ok(None) };
+    let Some(HeirPlan { bytes, measures }) = planned else { return Ok(None) };
 
     // An aggregate that was added before keeps its time.
     let name = &definition.name;
     let mut late_measures = BTreeMap::new();
     let mut notices = Vec::new();
-    let sources = Vec::from_iter(sources.iter().map(|it| it.map(|source| source as u16)));
-    for (source, index) in sources.iter().zip(0..=u16::MAX) {
+    let sources = Vec::from_iter(measures.iter().map(|it| it.source.map(|source| source as u16)));
+    for ((measure, source), index) in measures.iter().zip(&sources).zip(0..=u16::MAX) {
         let inherited = |source: u16| view.lineage.as_ref()?.late_measures.get(&source).copied();
-        let Some(since) = source.map_or(since, inherited) else { continue };
+        let since = if measure.is_late { since } else { source.and_then(inherited) };
+        let Some(since) = since else { continue };
         late_measures.insert(index, since);
-        if source.is_none() {
+        if measure.is_late {
             notices.push(format!(
                 "in view \"{name}\", {} {}; the other columns keep their history",
-                aggregate_text(compiled, index),
+                measure.text,
                 late_text(since)
             ));
         }
@@ -83,20 +82,14 @@ pub(super) fn explain(view: &View, compiled: &CompiledView, rows: &mut [ExplainR
     let (Some(lineage), Some(plan)) = (&view.lineage, &compiled.dataflow) else { return };
     let Some(result) = rows.get_mut(plan.graph.nodes.len()) else { return };
     for (index, since) in &lineage.late_measures {
-        let aggregate = aggregate_text(compiled, *index);
+        let text = plan.heritage.as_ref().and_then(|it| it.measures.get(usize::from(*index)));
+        let aggregate = text.map_or("an aggregate", String::as_str);
         result.why += &format!("; {aggregate} was added later, and {}", late_text(*since));
     }
 }
 
-/// Returns an aggregate of a view as a user would write it.
-fn aggregate_text(view: &CompiledView, index: u16) -> String {
-    let aggregate = last_aggregate(view.plan.query());
-    let call = aggregate.and_then(|aggregate| aggregate.aggr_expr.get(usize::from(index)));
-    call.map_or_else(|| "an aggregate".to_owned(), text)
-}
-
-/// Returns true if two definitions without shards have other queries, and at most other indexes
-/// or another change log.
+/// Returns true if two definitions have other queries, and at most other indexes or another change
+/// log.
 fn differs_only_in_query(former: &ViewDefinition, definition: &ViewDefinition) -> bool {
     let options = |view: &ViewDefinition| ViewOptions {
         indexes: Vec::new(),
@@ -106,7 +99,6 @@ fn differs_only_in_query(former: &ViewDefinition, definition: &ViewDefinition) -
     former.query != definition.query
         && former.dialect == definition.dialect
         && options(former) == options(definition)
-        && former.options.sharding.is_none()
 }
 
 /// Returns the first events that retention cannot delete without the catalog's consent, and the
@@ -138,7 +130,8 @@ async fn retained(
     Ok((starts, since))
 }
 
-/// Returns the frontiers and watermarks of a view with a horizon, no earlier than `pins`.
+/// Returns the frontiers, watermarks and quarantined rows of a view with a horizon, no earlier than
+/// `pins`.
 async fn watermarks(
     context: &Context,
     view: &View,
@@ -148,7 +141,17 @@ async fn watermarks(
     if !plan.graph.has_horizon() {
         return Ok(Progress::default());
     }
-    let copy = context.maintainer().reach(view, plan, pins).await?;
-    let Progress { frontiers, marks, .. } = copy.progress.clone().unwrap_or_default();
-    Ok(Progress { frontiers, marks, ..Progress::default() })
+    let mut each = if plan.shards().is_some() {
+        let shards = context.shards(&Arc::new(view.clone()), plan);
+        let floor = frontiers(plan, pins);
+        shards.reach(&floor).await?;
+        shards.hold(&floor).await?.progress
+    } else {
+        Vec::from_iter(context.maintainer().reach(view, plan, pins).await?.progress.clone())
+    };
+
+    // Each shard reads all events, so the marks of one hold for all.
+    let quarantined = each.iter().map(|shard| shard.quarantined).sum();
+    let Progress { frontiers, marks, .. } = each.pop().unwrap_or_default();
+    Ok(Progress { quarantined, frontiers, marks, ..Progress::default() })
 }

@@ -13,7 +13,6 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::Statement;
 use alluvium_sql::parser::parameters::Placeholders;
 use alluvium_sql::parser::view::HistoryLoss;
-use alluvium_views::fold::WindowKind;
 use alluvium_views::plan::Maintained;
 use arrow::array::AsArray;
 use arrow::compute::cast;
@@ -47,7 +46,8 @@ pub(super) async fn inherit(
 
     // State that is the same is simply copied, unless it has a lineage to pass on.
     let is_same = known.state() == compiled.state();
-    let is_convertible = view.definition.dialect == definition.dialect && can_convert(former, part);
+    let is_convertible =
+        view.definition.dialect == definition.dialect && former.grouping == part.grouping;
     let may_inherit = if is_same { view.lineage.is_some() } else { is_convertible };
     if !may_inherit || !is_same && history::has_all_events(context, view, known).await? {
         return Ok(None);
@@ -110,16 +110,6 @@ fn aggregate_texts(view: &CompiledView) -> Vec<&str> {
 pub(super) fn late_text(since: Time) -> String {
     let time = chrono::DateTime::from_timestamp_micros(since.0).unwrap_or_default();
     format!("counts from {time}: retention had deleted some events that were appended earlier")
-}
-
-/// Returns true if both folds have the same groups, and the retained events can be folded into them
-/// once more.
-fn can_convert(former: &Maintained, part: &Maintained) -> bool {
-    // A session can outlast its view's retention, which would drop its early events as too late.
-    let window = part.definition.window.map(|window| window.kind);
-    let drops_sessions = part.definition.options.retention.is_some()
-        && matches!(window, Some(WindowKind::Session { .. }));
-    former.grouping == part.grouping && !drops_sessions
 }
 
 /// Returns the append time from which the stream has every event, unless it has all.

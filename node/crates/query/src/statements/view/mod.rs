@@ -218,8 +218,7 @@ async fn replace_with_heir(
     if loss == HistoryLoss::Accepted {
         return Ok(None);
     }
-    let of_dataflow =
-        dataflow_measures::inherit(context, view, known, definition, compiled).await?;
+    let of_dataflow = dataflow_measures::inherit(context, view, known, definition).await?;
     let Some((heir, mut notices)) = of_dataflow else { return Ok(None) };
     notices.extend(dataflow_history::check_readers(context, name, loss)?);
     context.host.replace_dataflow(heir).await?;

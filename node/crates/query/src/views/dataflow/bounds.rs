@@ -165,17 +165,14 @@ impl Bounds {
     }
 
     /// Refines a window that appends the first and the last time of each row's session. `keys` are
-    /// the columns of its partition, and then that of the time.
+    /// the columns of its partition, and then that of the time. `lag` is that of the `last` one.
     pub fn sessions(
         &mut self,
         output: &Edge,
-        input: &Edge,
         keys: Vec<usize>,
         last: usize,
-        gap: i64,
+        lag: i64,
     ) -> Result<(), SqlError> {
-        let time_lag = keys.last().and_then(|time| self.nodes[input.node].lags[*time]);
-        let Some(lag) = time_lag.and_then(|lag| lag.checked_add(gap - 1)) else { return Ok(()) };
         let node = output.node;
         self.nodes[node].lags[last] = Some(lag);
         self.lifetimes.retain(|lifetime| lifetime.node != node);

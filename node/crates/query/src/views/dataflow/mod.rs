@@ -29,6 +29,7 @@ pub(crate) mod read;
 pub(crate) mod reference;
 mod repeats;
 mod row_times;
+mod session_markers;
 mod sessions;
 mod shards;
 mod sorted_windows;
@@ -60,7 +61,6 @@ use self::parts::Parts;
 
 pub(crate) use self::builder::column_of;
 pub(crate) use self::lower::options_of;
-pub(crate) use self::measures::last_aggregate;
 pub(crate) use self::windows::function_of;
 
 /// The plans to lower: that of a query, and those of the views with a horizon that it reads.
@@ -96,10 +96,14 @@ fn lower_shards(
     options: &ViewOptions,
 ) -> Result<DataflowPlan, SqlError> {
     let Optimized { query: optimized, views, parts } = optimized;
-    let lower = |query: &LogicalPlan| lowered(state, query, parts.as_ref(), names, views, options);
-    let Some(Sharding { shards, .. }) = options.sharding else { return lower(optimized) };
+    let Some(Sharding { shards, .. }) = options.sharding else {
+        return lowered(state, optimized, parts.as_ref(), names, views, options);
+    };
     let of = |shard| {
-        let plan = lower(&shards::shard_of(optimized, shard, shards)?)?;
+        let own = shards::Shard::new(shard, shards, parts.as_ref());
+        let parts = parts.as_ref().map(|parts| own.of_parts(parts)).transpose()?;
+        let plan =
+            lowered(state, &own.of_query(optimized)?, parts.as_ref(), names, views, options)?;
         Ok::<_, SqlError>(DataflowPlan { shard, ..plan })
     };
     let others = (1..shards).map(|shard| of(shard).map(Arc::new)).collect::<Result<_, _>>()?;
@@ -132,6 +136,21 @@ fn optimize(
     Ok(timers::separate(prepare::prepare(state, query)?)?)
 }
 
+/// Returns the empty graph of a view.
+fn builder_for<'a>(
+    state: &'a SessionState,
+    views: &ViewsRead,
+    options: &ViewOptions,
+) -> Builder<'a> {
+    // No earlier release has views with a horizon, so their shards may use every operator.
+    let has_horizon = options.horizon_delay().is_some() || !views.with_horizon.is_empty();
+    let has_shards = options.sharding.is_some() && !has_horizon;
+    let mut builder = Builder { has_shards, ..Builder::new(state) };
+    builder.horizons.views.clone_from(&views.with_horizon);
+    builder.bounds.delays = horizon::delays_of(options);
+    builder
+}
+
 fn lowered(
     state: &SessionState,
     optimized: &LogicalPlan,
@@ -140,13 +159,8 @@ fn lowered(
     views: &ViewsRead,
     options: &ViewOptions,
 ) -> Result<DataflowPlan, SqlError> {
-    // No earlier release has views with a horizon, so their shards may use every operator.
-    let has_horizon = options.horizon_delay().is_some() || !views.with_horizon.is_empty();
-    let has_shards = options.sharding.is_some() && !has_horizon;
     let inlined = &views.generations;
-    let mut builder = Builder { has_shards, ..Builder::new(state) };
-    builder.horizons.views.clone_from(&views.with_horizon);
-    builder.bounds.delays = horizon::delays_of(options);
+    let mut builder = builder_for(state, views, options);
     let heritage = parts.map(|parts| builder.lower_parts(parts)).transpose()?;
     let result = builder.lower(optimized)?;
     if builder.streams.is_empty() {

@@ -4,13 +4,14 @@
 //! first, in order, and share no operator. A part that is kept therefore has the same nodes in the
 //! graph of the next generation, and a new part has nodes that can be built from events.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::meta::holds::Positions;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::plan::Heritage;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Kept, Operator, Progress};
+use alluvium_views::dataflow::{Kept, KeptRows, KeptSessions, NodeId, Operator, Progress};
 use arrow::datatypes::{Field, FieldRef, Schema};
 use datafusion::common::{DFSchemaRef, TableReference};
 use datafusion::datasource::provider_as_source;
@@ -19,20 +20,52 @@ use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 use super::builder::{Builder, Edge};
 use crate::views::placeholder::{Placeholder, PlaceholderKind};
 
+/// The name by which later parts scan the aggregate of the first, in [`Reading::Sessions`].
+const SESSIONS: &str = "sessions of part 1";
+
 /// The parts of a plan, and what the predecessor had of them.
 #[derive(Clone)]
 pub(super) struct Parts {
-    /// Their optimized plans.
-    pub plans: Vec<LogicalPlan>,
+    pub all: Vec<Part>,
     /// The number of leading parts that have the predecessor's state.
     pub kept: usize,
-    /// The part and the column of each aggregate of the view's query, if every part is an aggregate
-    /// by its keys. `None` if the last kept part is the predecessor's result.
-    pub places: Option<Vec<(usize, usize)>>,
+    pub reading: Reading,
+    /// See [`Heritage::measures`].
+    pub measures: Vec<String>,
     /// The first events that the other parts read.
     pub starts: Positions,
     /// The frontiers and watermarks that the predecessor had at some time before it was replaced.
     pub cut: Progress,
+}
+
+#[derive(Clone)]
+pub(super) struct Part {
+    /// It is optimized.
+    pub plan: LogicalPlan,
+    /// The column by which the shards divide it, unless each has all of it.
+    pub shard_key: Option<usize>,
+    /// The node of its aggregate in a predecessor without parts.
+    pub origin: Option<NodeId>,
+}
+
+/// What a query reads of its predecessor.
+#[derive(Clone)]
+pub(super) enum Reading {
+    /// Groups: every part is an aggregate. This has the places of the query's, by their numbers.
+    Groups(BTreeMap<usize, Place>),
+    /// The result, which is the last kept part.
+    Result,
+    /// The result, followed by the last time of each session. This has the columns of the keys.
+    Sessions(Vec<usize>),
+}
+
+/// The parts that compute an aggregate of the query.
+#[derive(Clone)]
+pub(super) struct Place {
+    /// The part that has every group.
+    pub first: usize,
+    /// The part and the column of each call.
+    pub calls: Vec<(usize, usize)>,
 }
 
 /// The rows of a part that has been lowered.
@@ -43,18 +76,59 @@ fn name_of(part: usize) -> String {
     format!("part {}", part + 1)
 }
 
+/// Returns the last aggregate of an optimized plan, unless other rows reach the result too.
+pub(super) fn last_aggregate(mut plan: &LogicalPlan) -> Option<&LogicalPlan> {
+    while !matches!(plan, LogicalPlan::Aggregate(_)) {
+        let [input] = plan.inputs()[..] else { return None };
+        plan = input;
+    }
+    Some(plan)
+}
+
+/// Returns a scan of the rows of a plan. Its columns have distinct names, and may be null.
+fn scan_of(name: String, plan: &LogicalPlan) -> Result<LogicalPlan, SqlError> {
+    let mut fields = Vec::new();
+    for (index, field) in plan.schema().fields().iter().enumerate() {
+        let name = format!("{} ({})", field.name(), index + 1);
+        fields.push(Field::clone(field).with_name(name).with_nullable(true));
+    }
+    let table =
+        Placeholder::new(PlaceholderKind::View(name.clone()), Arc::new(Schema::new(fields)));
+    let source = provider_as_source(Arc::new(table));
+    Ok(LogicalPlanBuilder::scan(TableReference::bare(name), source, None)?.build()?)
+}
+
+fn no_aggregate() -> SqlError {
+    SqlError::internal("a part of the plan is no aggregate")
+}
+
 impl Parts {
-    /// Returns a scan of a part. Its columns have distinct names, and may be null.
+    /// Adds a part, and returns its number.
+    pub fn push(&mut self, part: Part) -> usize {
+        self.all.push(part);
+        self.all.len() - 1
+    }
+
     pub fn scan(&self, part: usize) -> Result<LogicalPlan, SqlError> {
-        let mut fields = Vec::new();
-        for (index, field) in self.plans[part].schema().fields().iter().enumerate() {
-            let name = format!("{} ({})", field.name(), index + 1);
-            fields.push(Field::clone(field).with_name(name).with_nullable(true));
+        scan_of(name_of(part), &self.all[part].plan)
+    }
+
+    /// Returns a scan of the aggregate of the first part.
+    pub fn scan_sessions(&self) -> Result<LogicalPlan, SqlError> {
+        scan_of(SESSIONS.to_owned(), last_aggregate(&self.all[0].plan).ok_or_else(no_aggregate)?)
+    }
+
+    /// Returns the key column of each part that is divided, by the name under which it is scanned.
+    pub fn shard_keys(&self) -> BTreeMap<String, usize> {
+        let parts = self.all.iter().enumerate();
+        let mut found = BTreeMap::from_iter(
+            parts.filter_map(|(at, part)| Some((name_of(at), part.shard_key?))),
+        );
+        if let Reading::Sessions(keys) = &self.reading {
+            let key = keys.iter().position(|it| Some(*it) == self.all[self.kept - 1].shard_key);
+            found.extend(key.map(|key| (SESSIONS.to_owned(), key)));
         }
-        let schema = Arc::new(Schema::new(fields));
-        let table = Placeholder::new(PlaceholderKind::View(name_of(part)), schema);
-        let source = provider_as_source(Arc::new(table));
-        Ok(LogicalPlanBuilder::scan(TableReference::bare(name_of(part)), source, None)?.build()?)
+        found
     }
 
     /// Completes a plan that was lowered with these parts.
@@ -68,25 +142,55 @@ impl Parts {
 impl Builder<'_> {
     /// Adds the operators of all parts to an empty graph, and returns what is kept of them.
     pub fn lower_parts(&mut self, parts: &Parts) -> Result<Heritage, SqlError> {
-        let mut kept = Kept { nodes: 0, groups: Vec::new() };
+        let mut nodes = 0;
         let mut scans = 0;
-        for (number, plan) in parts.plans.iter().enumerate() {
+        let mut groups = BTreeMap::new();
+        let mut sessions = None;
+        for (number, Part { plan, origin, .. }) in parts.all.iter().enumerate() {
             let rows = self.lower(plan)?;
+            if let (0, Reading::Sessions(keys)) = (number, &parts.reading) {
+                sessions = Some(self.share_sessions(plan, keys)?);
+            }
             self.lowered.clear();
 
             // The filters and projections after an aggregate need not be the predecessor's.
-            let group = parts.places.as_ref().map(|_| self.behind_maps(rows.node));
+            let reads_groups = matches!(parts.reading, Reading::Groups(_));
+            let group = reads_groups.then(|| self.behind_maps(rows.node));
             if group.is_some_and(|it| !matches!(self.nodes[it].operator, Operator::Group(_))) {
-                return Err(SqlError::internal("a part of the plan is no aggregate"));
+                return Err(no_aggregate());
             }
             if number < parts.kept {
-                kept.nodes = group.unwrap_or(rows.node) + 1;
-                kept.groups.extend(group);
+                nodes = group.unwrap_or(rows.node) + 1;
+                groups.extend(group.map(|group| (group, origin.unwrap_or(group))));
                 scans = self.scans.len();
             }
             self.parts.insert(name_of(number), (rows, Arc::clone(plan.schema())));
         }
-        Ok(Heritage { kept, scans, starts: parts.starts.clone() })
+        let rows = match sessions {
+            Some(sessions) => KeptRows::Sessions(sessions),
+            None if groups.is_empty() => KeptRows::Result,
+            None => KeptRows::Groups(groups),
+        };
+        let kept = Kept { nodes, rows };
+        Ok(Heritage { kept, scans, starts: parts.starts.clone(), measures: parts.measures.clone() })
+    }
+
+    /// Lets later parts scan the aggregate of a plan that has just been lowered.
+    fn share_sessions(
+        &mut self,
+        plan: &LogicalPlan,
+        keys: &[usize],
+    ) -> Result<KeptSessions, SqlError> {
+        let aggregate = last_aggregate(plan).ok_or_else(no_aggregate)?;
+        let rows = self.lower(aggregate)?;
+        let group = rows.node;
+        let lags = &self.bounds.nodes[group].lags;
+        let lag = lags.get(keys.len()).copied().flatten();
+        let Some(lag) = lag.filter(|_| lags.iter().flatten().count() == 1) else {
+            return Err(SqlError::unsupported("the sessions are not freed by their last times"));
+        };
+        self.parts.insert(SESSIONS.to_owned(), (rows, Arc::clone(aggregate.schema())));
+        Ok(KeptSessions { group, lag, keys: keys.to_vec() })
     }
 
     /// Takes some columns of the part with this name, if there is one.

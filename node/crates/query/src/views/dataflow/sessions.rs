@@ -22,31 +22,36 @@ use datafusion::logical_expr::{
 };
 
 use super::builder::{Builder, Edge, column_of};
+use super::session_markers::{MARKED_FIRST, MARKED_LAST, marked_sessions};
 use super::windows::function_of;
 
 const TIME: &str = "_session_time";
 const FIRST: &str = "_session_first";
-const LAST: &str = "_session_last";
+pub(super) const LAST: &str = "_session_last";
 
 /// The window function for one end of a session. Its arguments are the time and the gap, which is
 /// there for the fingerprint.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct SessionEnd {
-    /// [`FIRST`] or [`LAST`].
+    /// [`FIRST`] or [`LAST`], or one of [`super::session_markers`], whose gap is its reach.
     name: &'static str,
     /// In microseconds.
     gap: i64,
     signature: Signature,
 }
 
-fn end_function(name: &'static str, gap: i64) -> WindowUDF {
-    let signature = Signature::any(2, Volatility::Immutable);
+pub(super) fn end_function(name: &'static str, gap: i64) -> WindowUDF {
+    let arguments = if matches!(name, FIRST | LAST) { 2 } else { 4 };
+    let signature = Signature::any(arguments, Volatility::Immutable);
     WindowUDF::new_from_impl(SessionEnd { name, gap, signature })
 }
 
 /// Returns the function for the end of a session that has this name.
 pub(super) fn session_end(name: &str, gap: i64) -> Option<WindowUDF> {
-    [FIRST, LAST].into_iter().find(|end| *end == name).map(|end| end_function(end, gap))
+    [FIRST, LAST, MARKED_FIRST, MARKED_LAST]
+        .into_iter()
+        .find(|end| *end == name)
+        .map(|end| end_function(end, gap))
 }
 
 /// Returns the gap of a function for the end of a session.
@@ -121,19 +126,26 @@ impl Builder<'_> {
         columns: &DFSchema,
     ) -> Result<(), SqlError> {
         let calls = Vec::from_iter(exprs.iter().filter_map(function_of));
-        let Some(last) = calls.iter().position(|call| call.fun.name() == LAST) else {
+        let Some(last) =
+            calls.iter().position(|call| matches!(call.fun.name(), LAST | MARKED_LAST))
+        else {
             return Ok(());
         };
         let params = &calls[last].params;
-        let [time, Expr::Literal(ScalarValue::Int64(Some(gap)), _)] = params.args.as_slice() else {
+        let [time, Expr::Literal(ScalarValue::Int64(Some(gap)), _), marks @ ..] =
+            params.args.as_slice()
+        else {
             return Ok(());
         };
         let keys = params.partition_by.iter().chain([time]).map(|key| column_of(key, columns));
         let Some(keys) = keys.collect::<Option<Vec<usize>>>() else { return Ok(()) };
 
+        // The last time of a marker has the gap in its lag already.
+        let lag_of = |time: &Expr| self.bounds.nodes[input.node].lags[column_of(time, columns)?];
+        let lag = marks.first().map_or_else(|| lag_of(time)?.checked_add(gap - 1), lag_of);
         let last = columns.fields().len() + last;
-        self.bounds.sessions(output, input, keys, last, *gap)?;
-        if self.bounds.nodes[output.node].lags[last].is_some() {
+        if let Some(lag) = lag {
+            self.bounds.sessions(output, keys, last, lag)?;
             let why = "a change reads the events of the open sessions of its key";
             self.notes[output.node] = Note::new(&self.notes[output.node].operator, why);
         }
@@ -168,6 +180,16 @@ impl PartitionEvaluator for SessionEnd {
         let Some(times) = values[0].as_primitive_opt::<TimestampMicrosecondType>() else {
             return exec_err!("session takes a TIMESTAMP or TIMESTAMPTZ");
         };
+        if matches!(self.name, MARKED_FIRST | MARKED_LAST) {
+            let marks = values[2].as_primitive_opt().zip(values[3].as_boolean_opt());
+            let Some((lasts, is_event)) = marks else {
+                return exec_err!("a marker has other types");
+            };
+            let end = |(first, last)| if self.name == MARKED_FIRST { first } else { last };
+            let sessions = marked_sessions(times, lasts, is_event, self.gap);
+            let ends = TimestampMicrosecondArray::from_iter(sessions.iter().map(|it| it.map(end)));
+            return Ok(Arc::new(ends.with_timezone_opt(times.timezone())));
+        }
         let is_near = |before: &Option<i64>, time: &Option<i64>| {
             before.zip(*time).is_some_and(|(before, time)| time.saturating_sub(before) < self.gap)
         };

@@ -4,7 +4,10 @@
 //! filter on a hash of the key is then moved as far down as the key can be traced, so that the
 //! operators above it store only their shard's rows. An input without the key stays whole in every
 //! shard. Each shard reads all events, so shards exchange no rows.
+//!
+//! A [part](super::parts) stays divided as its state is, so whatever scans it must have that key.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
@@ -22,6 +25,19 @@ use datafusion::logical_expr::{
 };
 
 use super::builder::column_of;
+use super::parts::{Part, Parts};
+use crate::views::placeholder::{PlaceholderKind, stands_for};
+
+/// What the scan of a divided part counts as where it would have to be whole. No plan has this
+/// many operators, so any other key is preferred.
+const MISSING_ROWS: usize = 1 << 40;
+
+/// One of the shards of a view.
+pub(super) struct Shard {
+    function: ScalarUDF,
+    /// The key column of each part that is divided, by the part's name.
+    divided: BTreeMap<String, usize>,
+}
 
 /// A function that is true for the keys of one shard.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -38,26 +54,62 @@ type Restricted = (LogicalPlan, usize);
 /// The key of each input of an operator, or `None` for an input that stays whole.
 type InputKeys = Vec<Option<Expr>>;
 
-/// Returns the part of an optimized query that belongs to one of several shards.
-pub(super) fn shard_of(
-    query: &LogicalPlan,
-    shard: u32,
-    shards: u32,
-) -> Result<LogicalPlan, SqlError> {
-    let (name, signature) =
-        (format!("in_shard_{shard}_of_{shards}"), Signature::any(1, Volatility::Immutable));
-    let function = ScalarUDF::from(InShard { name, shard, shards, signature });
-    let (plan, _) = by_any_key(&function, query)?.ok_or_else(|| {
-        SqlError::unsupported(
-            "shards need a key: the query must end in a join with an equality, a GROUP BY or a \
-             PARTITION BY; compute a total or an overall top N in a plain view over this one",
-        )
-    })?;
+impl Shard {
+    pub fn new(shard: u32, shards: u32, parts: Option<&Parts>) -> Shard {
+        let name = format!("in_shard_{shard}_of_{shards}");
+        let signature = Signature::any(1, Volatility::Immutable);
+        let function = ScalarUDF::from(InShard { name, shard, shards, signature });
+        Shard { function, divided: parts.map(Parts::shard_keys).unwrap_or_default() }
+    }
+
+    /// Restricts an optimized query to the shard.
+    pub fn of_query(&self, query: &LogicalPlan) -> Result<LogicalPlan, SqlError> {
+        complete(by_any_key(self, query)?.ok_or_else(|| {
+            SqlError::unsupported(
+                "shards need a key: the query must end in a join with an equality, a GROUP BY or \
+                 a PARTITION BY; compute a total or an overall top N in a plain view over this one",
+            )
+        })?)
+    }
+
+    /// Restricts a part by its key, if it has one.
+    pub fn of_part(&self, part: &Part) -> Result<LogicalPlan, SqlError> {
+        let plan = &part.plan;
+        let key = part.shard_key.map(|column| Expr::from(plan.schema().qualified_field(column)));
+        complete(match key {
+            None => (plan.clone(), operators_with_state(self, plan)),
+            Some(_) if matches!(plan, LogicalPlan::Sort(_)) => below(self, plan, vec![key])?,
+            Some(key) => by_key(self, plan, key)?,
+        })
+    }
+
+    pub fn of_parts(&self, parts: &Parts) -> Result<Parts, SqlError> {
+        let mut parts = parts.clone();
+        for part in &mut parts.all {
+            part.plan = self.of_part(part)?;
+        }
+        Ok(parts)
+    }
+
+    /// If a plan is the scan of a divided part, returns whether each of its columns is the key.
+    fn scanned_keys(&self, plan: &LogicalPlan) -> Option<Vec<bool>> {
+        let LogicalPlan::TableScan(scan) = plan else { return None };
+        let (PlaceholderKind::View(name), schema) = stands_for(scan)? else { return None };
+        let key = schema.fields().get(*self.divided.get(&name)?)?.name();
+        Some(plan.schema().fields().iter().map(|field| field.name() == key).collect())
+    }
+}
+
+/// Returns a restricted plan, unless it needs rows of a part that other shards have.
+fn complete((plan, whole): Restricted) -> Result<LogicalPlan, SqlError> {
+    if MISSING_ROWS <= whole {
+        return Err(SqlError::unsupported("the query needs another key than its shards have"));
+    }
     Ok(plan)
 }
 
 /// Restricts a plan by the key that leaves the least state whole, if it has any.
-fn by_any_key(function: &ScalarUDF, plan: &LogicalPlan) -> Result<Option<Restricted>> {
+fn by_any_key(shard: &Shard, plan: &LogicalPlan) -> Result<Option<Restricted>> {
     let choices: Vec<InputKeys> = match plan {
         LogicalPlan::Join(join) => {
             (0..join.on.len()).map(|key| both(join, key)).collect::<Result<_>>()?
@@ -68,32 +120,36 @@ fn by_any_key(function: &ScalarUDF, plan: &LogicalPlan) -> Result<Option<Restric
         LogicalPlan::Window(it) => {
             partition_keys(it).into_iter().map(|key| vec![Some(key)]).collect()
         }
+        _ if shard.scanned_keys(plan).is_some() => return Ok(Some((plan.clone(), 0))),
         _ if has_own_state(plan) || plan.inputs().is_empty() => Vec::new(),
         _ => {
-            let inputs = plan.inputs().into_iter().map(|input| by_any_key(function, input));
+            let inputs = plan.inputs().into_iter().map(|input| by_any_key(shard, input));
             let inputs = inputs.collect::<Result<Option<Vec<_>>>>()?;
             return inputs.map(|inputs| with_inputs(plan, inputs)).transpose();
         }
     };
-    let all = choices.into_iter().map(|keys| below(function, plan, keys));
+    let all = choices.into_iter().map(|keys| below(shard, plan, keys));
     Ok(all.collect::<Result<Vec<_>>>()?.into_iter().min_by_key(|(_, whole)| *whole))
 }
 
 /// Restricts a plan to the rows whose `key` belongs to the shard.
-fn by_key(function: &ScalarUDF, plan: &LogicalPlan, key: Expr) -> Result<Restricted> {
-    let whole = operators_with_state(plan);
+fn by_key(shard: &Shard, plan: &LogicalPlan, key: Expr) -> Result<Restricted> {
+    let whole = operators_with_state(shard, plan);
     let column = column_of(&key, plan.schema()).filter(|_| whole != 0);
-    if let Some(keys) = column.map(|column| input_keys(plan, column)).transpose()?.flatten() {
-        return below(function, plan, keys);
+    if column.zip(shard.scanned_keys(plan)).is_some_and(|(column, is_key)| is_key[column]) {
+        return Ok((plan.clone(), 0));
     }
-    let filter = Filter::try_new(function.call(vec![key.unalias()]), Arc::new(plan.clone()))?;
+    if let Some(keys) = column.map(|column| input_keys(plan, column)).transpose()?.flatten() {
+        return below(shard, plan, keys);
+    }
+    let filter = Filter::try_new(shard.function.call(vec![key.unalias()]), Arc::new(plan.clone()))?;
     Ok((LogicalPlan::Filter(filter), whole))
 }
 
-fn below(function: &ScalarUDF, plan: &LogicalPlan, keys: InputKeys) -> Result<Restricted> {
+fn below(shard: &Shard, plan: &LogicalPlan, keys: InputKeys) -> Result<Restricted> {
     let inputs = plan.inputs().into_iter().zip(keys).map(|(input, key)| match key {
-        Some(key) => by_key(function, input, key),
-        None => Ok((input.clone(), 1 + operators_with_state(input))),
+        Some(key) => by_key(shard, input, key),
+        None => Ok((input.clone(), 1 + operators_with_state(shard, input))),
     });
     with_inputs(plan, inputs.collect::<Result<_>>()?)
 }
@@ -187,9 +243,12 @@ fn has_own_state(plan: &LogicalPlan) -> bool {
     }
 }
 
-fn operators_with_state(plan: &LogicalPlan) -> usize {
-    usize::from(has_own_state(plan))
-        + plan.inputs().into_iter().map(operators_with_state).sum::<usize>()
+fn operators_with_state(shard: &Shard, plan: &LogicalPlan) -> usize {
+    if shard.scanned_keys(plan).is_some() {
+        return MISSING_ROWS;
+    }
+    let inputs = plan.inputs().into_iter().map(|input| operators_with_state(shard, input));
+    usize::from(has_own_state(plan)) + inputs.sum::<usize>()
 }
 
 impl ScalarUDFImpl for InShard {

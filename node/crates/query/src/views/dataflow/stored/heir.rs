@@ -1,23 +1,27 @@
 //! Composes and stores the plan of a generation that inherits the state of a dataflow (ADR 0024).
 //!
 //! ```text
-//! parts: list of node | kept u64 | places: optional list of (part u64 | column u64)
-//!        | starts: positions | cut: the bytes of a progress
+//! parts:   list of (node | shard key: optional u64 | origin: optional u64) | kept u64 | reading
+//!          | measures: list of text | starts: positions | cut: the bytes of a progress
+//! reading: "groups" | list of (aggregate u64 | first part u64 | list of (part u64 | column u64))
+//!          or "result", or "sessions" | keys: list of u64
 //! ```
+
+use std::collections::BTreeMap;
 
 use alluvium_core::meta::holds::Positions;
 use alluvium_core::meta::holds_codec::{decode_positions, encode_positions};
-use alluvium_core::view::ViewOptions;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_views::dataflow::Progress;
 use bytes::Bytes;
 use datafusion::logical_expr::LogicalPlan;
 
 use super::Planner;
-use super::codec::{Decoder, Encoder, Result, malformed};
-use crate::views::dataflow::measures::{Extension, last_aggregate};
-use crate::views::dataflow::parts::Parts;
-use crate::views::dataflow::{Optimized, lowered, optimize};
+use super::codec::{Decoder, Encoder, Result, malformed, unknown};
+use crate::views::dataflow::measures::{Pairing, Replacement, Rewritten};
+use crate::views::dataflow::parts::{Part, Parts, Place, Reading};
+use crate::views::dataflow::{Optimized, optimize};
+use crate::views::fold::maintained_part::text;
 
 /// The generation from which a replacement is to inherit. It has the same options.
 pub(crate) struct Predecessor<'a> {
@@ -34,8 +38,18 @@ pub(crate) struct Predecessor<'a> {
 /// The plan of the replacement.
 pub(crate) struct HeirPlan {
     pub bytes: Bytes,
-    /// For each of its aggregates, the index in the predecessor's query, unless it is new.
-    pub sources: Vec<Option<usize>>,
+    /// The calls of all its aggregates.
+    pub measures: Vec<Measure>,
+}
+
+/// The call of an aggregate function.
+pub(crate) struct Measure {
+    /// The call as a user would write it.
+    pub text: String,
+    /// Its index among the predecessor's measures, unless it is new.
+    pub source: Option<usize>,
+    /// True if it is new, and reads only the retained events.
+    pub is_late: bool,
 }
 
 impl Planner<'_> {
@@ -45,121 +59,149 @@ impl Planner<'_> {
         former_query: &LogicalPlan,
         predecessor: &Predecessor<'_>,
     ) -> Option<HeirPlan> {
-        let extension = Extension::of(self.query, former_query)?;
-        let attempt = |from_groups: bool| {
-            let composed = self.compose(&extension, predecessor, from_groups);
+        let former_stored = &self.decode(predecessor.stored).ok()?;
+        if self.lower(former_stored).ok()?.fingerprint != predecessor.plan.fingerprint {
+            return None;
+        }
+        let replacement = Replacement {
+            state: self.state,
+            options: self.options,
+            query: self.query,
+            former_query,
+            former_stored,
+            former_plan: predecessor.plan,
+            pairing: &Pairing::of(self.query, former_query).ok()?,
+        };
+
+        // All parts of the predecessor are kept, with the nodes that they have there.
+        let known = former_stored.parts.as_ref();
+        let all = known.iter().flat_map(|parts| &parts.all);
+        let parts = Parts {
+            all: all.map(|part| Part { origin: None, ..part.clone() }).collect(),
+            kept: known.map_or(0, |parts| parts.all.len()),
+            reading: known.map_or(Reading::Groups(BTreeMap::new()), |it| it.reading.clone()),
+            measures: Vec::new(),
+            starts: predecessor.starts.clone(),
+            cut: predecessor.cut.clone(),
+        };
+
+        // The groups come first, because they allow any query above them.
+        let numbers = 0..replacement.pairing.extensions.len();
+        let over_result = numbers.map(|number| replacement.over_result(parts.clone(), number));
+        let attempts = [replacement.over_groups(parts.clone())].into_iter().chain(over_result);
+        attempts.filter_map(Result::transpose).find_map(|rewritten| {
+            let composed =
+                rewritten.map_err(Into::into).and_then(|it| self.compose(&replacement, it));
             let composed = composed.inspect_err(|error| {
                 tracing::debug!(%error, "the replacement of a view cannot inherit in this way");
             });
-            composed.ok().flatten()
-        };
-
-        // The groups allow any query above them, but a horizon frees them.
-        let from_groups = if predecessor.plan.graph.has_horizon() { None } else { attempt(true) };
-        let bytes = from_groups.or_else(|| attempt(false))?;
-        Some(HeirPlan { bytes, sources: extension.sources })
+            composed.ok()
+        })
     }
 
-    /// Returns the stored plan that reads the predecessor's groups, or else its result.
-    fn compose(
-        &self,
-        extension: &Extension<'_>,
-        predecessor: &Predecessor<'_>,
-        from_groups: bool,
-    ) -> Result<Option<Bytes>> {
-        let former = self.decode(predecessor.stored)?;
-        if self.lower(&former)?.fingerprint != predecessor.plan.fingerprint {
-            return Ok(None);
-        }
-
-        // Choose the parts that are kept.
-        let mut plans = former.parts.as_ref().map(|it| it.plans.clone()).unwrap_or_default();
-        let mut places = None;
-        if !from_groups {
-            // Only the rows of an outlet at the result can move to another.
-            let ViewOptions { retention, emit_final_after, .. } = self.options;
-            let has_outlet = retention.is_some() || emit_final_after.is_some();
-            if has_outlet && !predecessor.plan.graph.ends_with_outlet() {
-                return Ok(None);
-            }
-            plans.push(former.query.clone());
-        } else if let Some(parts) = &former.parts {
-            places.clone_from(&parts.places);
-        } else if let Some(first) = self.first_part(extension, &former)? {
-            let columns = extension.key_count()..first.schema().fields().len();
-            places = Some(Vec::from_iter(columns.map(|column| (0, column))));
-            plans.push(first);
-        }
-        let kept = plans.len();
-        let places = places.and_then(|former| extension.places(&former, kept));
-        if from_groups && places.is_none() {
-            return Ok(None);
-        }
-
-        // Add the new part, and the query over all of them.
-        if let Some(part) = extension.new_part()? {
-            plans.push(optimize(self.state, part, self.options)?);
-        }
-        let starts = predecessor.starts.clone();
-        let parts = Parts { plans, kept, places, starts, cut: predecessor.cut.clone() };
-        let query = match &parts.places {
-            Some(places) => extension.over_groups(&parts, places)?,
-            None => extension.over_result(&parts)?,
-        };
-        let Some(query) = query else { return Ok(None) };
+    /// Optimizes a query over parts, and returns its stored form.
+    fn compose(&self, replacement: &Replacement<'_>, rewritten: Rewritten) -> Result<HeirPlan> {
+        let Rewritten { query, mut parts, extended } = rewritten;
+        let measures = measures_of(replacement.pairing, &extended);
+        parts.measures = measures.iter().map(|measure| measure.text.clone()).collect();
         let query = optimize(self.state, query, self.options)?;
-        let optimized = Optimized { query, views: former.views, parts: Some(parts) };
+        let views = replacement.former_stored.views.clone();
+        let mut optimized = Optimized { query, views, parts: Some(parts) };
         let plan = self.lower(&optimized)?;
-        self.store(optimized, &plan).map(Some)
-    }
 
-    /// Returns the former aggregate as a part, if the `former` plan begins with the same operators.
-    /// It does not if the optimizer has moved a condition of `HAVING` below the aggregate.
-    fn first_part(
-        &self,
-        extension: &Extension<'_>,
-        former: &Optimized,
-    ) -> Result<Option<LogicalPlan>> {
-        let part = optimize(self.state, extension.former_part(), self.options)?;
-        let mut fingerprints = Vec::new();
-        for plan in [&part, &former.query] {
-            let Some(aggregate) = last_aggregate(plan) else { return Ok(None) };
-            let plan = LogicalPlan::Aggregate(aggregate.clone());
-            let plan = lowered(self.state, &plan, None, &[], &former.views, self.options)?;
-            fingerprints.push(plan.fingerprint);
+        // The cut names the gates by their nodes, which may have moved.
+        if let Some((parts, heritage)) = optimized.parts.as_mut().zip(plan.heritage.as_ref()) {
+            let origins = heritage.kept.origins(&plan.graph, &replacement.former_plan.graph);
+            parts.cut.marks = parts.cut.marks.renumbered(&origins);
         }
-        Ok((fingerprints[0] == fingerprints[1]).then_some(part))
+        Ok(HeirPlan { bytes: self.store(optimized, &plan)?, measures })
     }
+}
+
+/// Lists the calls of the new query. Those that the `extended` aggregates gain are late.
+fn measures_of(pairing: &Pairing, extended: &[usize]) -> Vec<Measure> {
+    let mut measures = Vec::new();
+    for (number, extension) in pairing.extensions.iter().enumerate() {
+        let earlier = &pairing.formers[..extension.former.unwrap_or_default()];
+        let first: usize = earlier.iter().map(|aggregate| aggregate.aggr_expr.len()).sum();
+        for (call, source) in extension.aggregate.aggr_expr.iter().zip(&extension.sources) {
+            let is_late = source.is_none() && extended.contains(&number);
+            let source = source.map(|source| first + source);
+            measures.push(Measure { text: text(call), source, is_late });
+        }
+    }
+    measures
 }
 
 impl Encoder<'_> {
     pub fn parts(&mut self, parts: &Parts) -> Result<()> {
-        self.list(&parts.plans, Self::node)?;
-        self.number(&parts.kept)?;
-        self.optional(parts.places.as_deref(), |encoder, places| {
-            encoder.list(places, |encoder, (part, column)| {
-                encoder.number(part)?;
-                encoder.number(column)
-            })
+        self.list(&parts.all, |encoder, part| {
+            encoder.node(&part.plan)?;
+            encoder.optional(part.shard_key.as_ref(), Self::number)?;
+            encoder.optional(part.origin.as_ref(), Self::number)
         })?;
+        self.number(&parts.kept)?;
+        self.reading(&parts.reading)?;
+        self.list(&parts.measures, |encoder, measure| encoder.text(measure))?;
         encode_positions(&mut self.writer, &parts.starts);
         self.writer.bytes(&parts.cut.encode());
         Ok(())
+    }
+
+    fn reading(&mut self, reading: &Reading) -> Result<()> {
+        match reading {
+            Reading::Groups(places) => {
+                self.text("groups")?;
+                self.list(&Vec::from_iter(places), |encoder, (aggregate, place)| {
+                    encoder.number(aggregate)?;
+                    encoder.number(&place.first)?;
+                    encoder.list(&place.calls, |encoder, (part, column)| {
+                        encoder.number(part)?;
+                        encoder.number(column)
+                    })
+                })
+            }
+            Reading::Result => self.text("result"),
+            Reading::Sessions(keys) => {
+                self.text("sessions")?;
+                self.list(keys, Self::number)
+            }
+        }
     }
 }
 
 impl Decoder<'_> {
     pub fn parts(&mut self) -> Result<Parts> {
-        let plans = self.list(Self::node)?;
+        let all = self.list(Self::part)?;
         let kept = self.number()?;
-        if kept == 0 || plans.len() < kept {
+        if kept == 0 || all.len() < kept {
             return Err(malformed("a plan keeps none of its parts, or more than it has"));
         }
-        let places = self.optional(|decoder| {
-            decoder.list(|decoder| Ok((decoder.number()?, decoder.number()?)))
-        })?;
+        let reading = match self.reader.text()? {
+            "groups" => Reading::Groups(self.list(Self::place)?.into_iter().collect()),
+            "result" => Reading::Result,
+            "sessions" => Reading::Sessions(self.list(Self::number)?),
+            other => return Err(unknown(other)),
+        };
+        let measures = self.list(Self::text)?;
         let starts = decode_positions(&mut self.reader)?;
         let cut = Progress::decode(self.reader.bytes()?)?;
-        Ok(Parts { plans, kept, places, starts, cut })
+        Ok(Parts { all, kept, reading, measures, starts, cut })
+    }
+
+    fn part(&mut self) -> Result<Part> {
+        let plan = self.node()?;
+        let shard_key = self.optional(Self::number)?;
+        if shard_key.is_some_and(|key| plan.schema().fields().len() <= key) {
+            return Err(malformed("a part is divided by a column that it lacks"));
+        }
+        Ok(Part { plan, shard_key, origin: self.optional(Self::number)? })
+    }
+
+    fn place(&mut self) -> Result<(usize, Place)> {
+        let aggregate = self.number()?;
+        let first = self.number()?;
+        let calls = self.list(|decoder| Ok((decoder.number()?, decoder.number()?)))?;
+        Ok((aggregate, Place { first, calls }))
     }
 }

@@ -36,7 +36,7 @@ async fn stored_plan() {
     let (world, plans) = with_all_kinds().await;
     let reencode = reencoder(&world);
     let mut seeds = Vec::from_iter(plans.iter().map(|plan| plan.to_vec()));
-    seeds.push(with_parts("empty +0 #0 #0", 1).to_vec());
+    seeds.push(with_parts("empty +0 #0 #0", 1, "groups #1 =2 =0 #1 =0 =1").to_vec());
     // A lookup may build DataFusion's list of functions, and a node is larger than its bytes.
     let target = Target::new("stored_plan", env!("CARGO_MANIFEST_DIR")).heap(256, 4 << 20);
     target.input_bytes_max(16 << 10).run(seeds, |input| {

@@ -1,0 +1,122 @@
+"""Views of sessions gain measures, although sessions have lost their first events."""
+
+import re
+
+from federation.servers import Node, until
+
+from .folds import FoldCase
+from .measures import START, MeasureCase
+
+MOST = ", max(cents) AS most"
+TAXED = ", count(tax) AS taxed"
+FINAL = "dataflow = true, final_after = '100 seconds'"
+
+# Shop 1 has a session from 300 to 400, and one at 0 that is final. Shop 2 has one at 390.
+EXPIRED = [(1, 900, 0), (1, 900, 300), (1, 900, 350), (2, 900, 390), (1, 900, 400)]
+
+
+def sessions(options: str, rest: str = "") -> str:
+    return f"""WITH ({options}) AS SELECT shop, session(at, INTERVAL '1 minute') AS s,
+        count(*)::INT AS n {{}} FROM orders GROUP BY 1, 2 {rest}"""
+
+
+def gaining(views: dict[str, str], added: str = "") -> dict[str, str]:
+    return {name: rest.format(added) for name, rest in views.items()}
+
+
+def select(view: str, columns: str = "n, most, taxed") -> str:
+    return f"SELECT shop, extract(epoch FROM s)::BIGINT - {START}, {columns} FROM {view}"
+
+
+class SessionMeasures(MeasureCase):
+    def follow(self, node: Node, views: dict[str, str]) -> None:
+        """Adds two measures between orders. The view `live` has all sessions."""
+        # Only deleted orders connect these two.
+        self.order(node, 1, 30, 310)
+        self.order(node, 1, 20, 420)
+        self.assertIn("counts from 2", self.replace(node, **gaining(views, MOST)))
+        rows = [(1, 0, 1, None), (1, 300, 5, 30), (2, 390, 1, None)]
+        self.assert_rows(node, select("live", "n, most"), *rows)
+
+        # One session begins earlier, and both become final. Two later ones merge.
+        self.order(node, 2, 40, 340)
+        self.order(node, 1, 60, 700)
+        self.order(node, 1, 50, 790)
+        self.replace(node, **gaining(views, f"{MOST}, 1 AS one"))
+        self.replace(node, **gaining(views, MOST + TAXED))
+        self.order(node, 1, 5, 745)
+
+    def test_retained_events_count_in_the_sessions_that_they_belong_to(self) -> None:
+        views = {
+            "unbounded": sessions("dataflow = true"),
+            "live": sessions(FINAL),
+            "sent": sessions(FINAL, "EMIT FINAL"),
+            "kept": sessions(f"{FINAL}, retention = '10 minutes'", "ORDER BY s"),
+            "long": sessions(f"{FINAL}, retention = '1 hour'", "HAVING count(*) > 1 EMIT FINAL"),
+            "divided": sessions(f"{FINAL}, shards = 2"),
+            "divided_unbounded": sessions("shards = 2"),
+        }
+        [node] = self.start(1, 1, EXPIRED, **gaining(views))
+        self.follow(node, views)
+        rows = [(1, 0, 1, None, 0), (1, 300, 5, 30, 2), (2, 340, 2, 40, 1), (1, 700, 3, 60, 2)]
+        for view in ("unbounded", "live", "divided", "divided_unbounded"):
+            self.assert_rows(node, select(view), *rows)
+        self.assert_rows(node, select("sent"), *rows[:3])
+        self.assert_rows(node, select("kept"), *rows[1:])
+        self.assert_rows(node, select("long"), *rows[1:3])
+
+        # Retention counts from the last event of each session.
+        self.order(node, 3, 70, 1060)
+        self.assert_rows(node, select("kept"), rows[1], rows[3], (3, 1060, 1, 70, 1))
+        self.assert_rows(node, select("sent"), *rows)
+        self.assert_rows(node, select("long"), *rows[1:])
+
+        # The eight operators with state have only the open session, and its entries in schedules.
+        operators = str(node.sql("EXPLAIN VIEW live")[:-1])
+        entries = [int(count) for count in re.findall(r"state: (\d+) entries", operators)]
+        self.assertEqual(entries, [2, 2, 3, 3, 4, 3, 2, 4])
+
+        node.sql("DELETE FROM orders WHERE shop = 2")
+        self.assert_rows(node, select("sent"), rows[0], rows[1], rows[3])
+
+    def test_all_nodes_get_the_same_sessions(self) -> None:
+        views = {"live": sessions(FINAL)}
+        nodes = self.start(3, 1, EXPIRED, **gaining(views))
+        self.follow(nodes[0], views)
+        self.assert_equal_copies(nodes, "live")
+
+
+class FoldedSessionMeasures(FoldCase):
+    def test_a_session_that_outlasts_the_retention_of_its_view(self) -> None:
+        [node] = self.start(1)
+        node.sql("""CREATE STREAM visits (who TEXT, cents INT, at TIMESTAMPTZ NOT NULL)
+            WITH (partitions = 1, event_time = 'at', retention = '30 days')""")
+        rest = """WITH (retention = '2 days') AS SELECT who, session(at, INTERVAL '10 days') AS s,
+            count(*) AS n {} FROM visits GROUP BY 1, 2"""
+        node.sql(f"CREATE MATERIALIZED VIEW v {rest.format('')}")
+
+        def visit(who: str, cents: int, days_ago: int) -> None:
+            at = f"now() - INTERVAL '{days_ago} days'"
+            node.sql(f"INSERT INTO visits VALUES ('{who}', {cents}, {at})")
+
+        def has_expired() -> bool:
+            self.flush_folds(node)
+            return node.sql("SELECT count(*) FROM visits") == [(0,)]
+
+        visit("ann", 1000, 35)
+        until(has_expired)
+
+        # Bob's first session is dropped, and Ann's last visit is too late.
+        visit("bob", 500, 28)
+        for cents, days_ago in [(1, 27), (2, 18), (4, 9), (8, 1), (100, 20)]:
+            visit("ann", cents, days_ago)
+        visit("bob", 7, 1)
+        self.assert_rows(node, "SELECT who, n FROM v", ("ann", 5), ("bob", 1))
+
+        # The first measure writes a checkpoint, so the second is folded into stored sessions.
+        for added in (MOST, f"{MOST}, sum(cents) AS total"):
+            self.assertIn("counts from 2", self.replace(node, "v", rest.format(added)))
+        visit("ann", 16, 0)
+        rows = [("ann", 6, 16, 31), ("bob", 1, 7, 7)]
+        self.assert_rows(node, "SELECT who, n, most, total FROM v", *rows)
+        self.assert_audits([node], "v")
