@@ -96,7 +96,11 @@ class MeasureShapes(MeasureCase):
     def test_deleted_events_that_are_joined_to_their_totals_stay(self) -> None:
         joined = f"AS SELECT t.shop, o.cents, n {{1}} FROM {TOTALS} JOIN orders o USING (shop)"
         [node] = self.start(1, **gaining({"v": joined}))
-        for lossy in (NAMED, joined.replace("o.cents", "o.tax"), joined.replace("JOIN", "LEFT JOIN")):
+        for lossy in (
+            NAMED,
+            joined.replace("o.cents", "o.tax"),
+            joined.replace("JOIN", "LEFT JOIN"),
+        ):
             rest = lossy.format(MOST, ", most")
             error = node.error(f"CREATE OR REPLACE MATERIALIZED VIEW v {rest}")
             self.assertIn("accept_history_loss", error, rest)

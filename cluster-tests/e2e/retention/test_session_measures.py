@@ -1,6 +1,9 @@
 """Views of sessions gain measures, although sessions have lost their first events."""
 
+import random
 import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 from federation.servers import Node, until
 
@@ -53,7 +56,7 @@ class SessionMeasures(MeasureCase):
             "sent": sessions(FINAL, "EMIT FINAL"),
             "kept": sessions(f"{FINAL}, retention = '10 minutes'", "ORDER BY s"),
             "long": sessions(f"{FINAL}, retention = '1 hour'", "HAVING count(*) > 1 EMIT FINAL"),
-            "divided": sessions(f"{FINAL}, shards = 2"),
+            "divided": sessions(f"{FINAL}, shards = 2").replace("BY 1, 2", "BY 2, 1"),
             "divided_unbounded": sessions("shards = 2"),
         }
         [node] = self.start(1, 1, EXPIRED, **gaining(views))
@@ -79,11 +82,52 @@ class SessionMeasures(MeasureCase):
         node.sql("DELETE FROM orders WHERE shop = 2")
         self.assert_rows(node, select("sent"), rows[0], rows[1], rows[3])
 
-    def test_all_nodes_get_the_same_sessions(self) -> None:
-        views = {"live": sessions(FINAL)}
-        nodes = self.start(3, 1, EXPIRED, **gaining(views))
-        self.follow(nodes[0], views)
-        self.assert_equal_copies(nodes, "live")
+    def test_copies_that_inherit_at_different_offsets_end_equal(self) -> None:
+        views = {
+            "live": sessions(FINAL),
+            "sent": sessions(f"{FINAL}, retention = '1 day'", "EMIT FINAL"),
+        }
+        # These have had the measure all along, without the deleted orders.
+        whole = {f"{name}_whole": rest for name, rest in views.items()}
+        whole = gaining(whole, ", sum(cents) FILTER (WHERE cents < 900) AS total")
+        nodes = self.start(3, 1, EXPIRED, **gaining(views), **whole)
+        stop = threading.Event()
+
+        def write() -> None:
+            choices = random.Random(1)
+            for second in range(400, 6000, 15):
+                shop, delay = choices.randint(1, 3), choices.randrange(90)
+                self.order(nodes[1], shop, choices.randint(1, 99), second - delay)
+                if stop.wait(0.02):
+                    return
+
+        with ThreadPoolExecutor() as pool:
+            writing = pool.submit(write)
+            try:
+                until(lambda: 5 < len(nodes[0].sql("TABLE sent")))
+                self.replace(nodes[0], **gaining(views, ", sum(cents) AS total"))
+            finally:
+                stop.set()
+            writing.result()
+        for view in views:
+            self.assert_rows(nodes[0], f"TABLE {view}", *nodes[0].sql(f"TABLE {view}_whole"))
+        self.assert_equal_copies(nodes, *views)
+
+    def test_orders_without_a_time_are_one_session(self) -> None:
+        [node] = self.start(1, 1, [])
+        node.sql("DROP STREAM orders")
+        node.sql("""CREATE STREAM orders (shop INT, cents BIGINT, tax BIGINT, at TIMESTAMPTZ)
+            WITH (partitions = 1, event_time = 'at', retention = '1 second')""")
+        views = {"live": sessions(FINAL), "kept": sessions(f"{FINAL}, retention = '1 day'")}
+        self.replace(node, **gaining(views))
+        self.order(node, 1, 900, 0)
+        until(lambda: node.sql("SELECT count(*) FROM orders") == [(0,)])
+        node.sql("ALTER STREAM orders SET (retention = '30 days')")
+        node.sql("INSERT INTO orders (shop, cents) VALUES (1, 20)")
+        self.replace(node, **gaining(views, MOST))
+        node.sql("INSERT INTO orders (shop, cents) VALUES (1, 10)")
+        for view in views:
+            self.assert_rows(node, select(view, "n, most"), (1, 0, 1, None), (1, None, 2, 20))
 
 
 class FoldedSessionMeasures(FoldCase):

@@ -57,6 +57,16 @@ async fn a_dataflow_gains_a_measure() -> Result<()> {
 }
 
 #[tokio::test]
+async fn joins_rankings_and_shards_gain_a_measure() -> Result<()> {
+    run(&["unittest", "retention.test_measure_shapes"]).await
+}
+
+#[tokio::test]
+async fn sessions_gain_a_measure() -> Result<()> {
+    run(&["unittest", "retention.test_session_measures"]).await
+}
+
+#[tokio::test]
 async fn windows_whose_events_are_gone_are_history() -> Result<()> {
     run(&["unittest", "retention.test_windows"]).await
 }

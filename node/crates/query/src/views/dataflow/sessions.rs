@@ -26,7 +26,7 @@ use super::session_markers::{MARKED_FIRST, MARKED_LAST, marked_sessions};
 use super::windows::function_of;
 
 const TIME: &str = "_session_time";
-const FIRST: &str = "_session_first";
+pub(super) const FIRST: &str = "_session_first";
 pub(super) const LAST: &str = "_session_last";
 
 /// The window function for one end of a session. Its arguments are the time and the gap, which is

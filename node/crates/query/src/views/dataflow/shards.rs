@@ -26,6 +26,7 @@ use datafusion::logical_expr::{
 
 use super::builder::column_of;
 use super::parts::{Part, Parts};
+use super::sessions::{FIRST, LAST};
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
 /// What the scan of a divided part counts as where it would have to be whole. No plan has this
@@ -115,7 +116,12 @@ fn by_any_key(shard: &Shard, plan: &LogicalPlan) -> Result<Option<Restricted>> {
             (0..join.on.len()).map(|key| both(join, key)).collect::<Result<_>>()?
         }
         LogicalPlan::Aggregate(it) => {
-            it.group_expr.iter().map(|key| vec![Some(key.clone())]).collect()
+            // A measure that is added later needs all sessions of a key in one shard.
+            let is_session =
+                |key: &Expr| key.try_as_col().is_some_and(|it| [FIRST, LAST].contains(&it.name()));
+            let mut keys = it.group_expr.clone();
+            keys.sort_by_key(is_session);
+            keys.into_iter().map(|key| vec![Some(key)]).collect()
         }
         LogicalPlan::Window(it) => {
             partition_keys(it).into_iter().map(|key| vec![Some(key)]).collect()
