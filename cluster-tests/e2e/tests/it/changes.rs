@@ -17,6 +17,11 @@ async fn subscribers_and_sinks_resume_through_kills() -> Result<()> {
 }
 
 #[tokio::test]
+async fn files_and_webhooks_resume_from_the_log() -> Result<()> {
+    run(&["unittest", "changes.test_sinks"]).await
+}
+
+#[tokio::test]
 async fn earlier_reads_are_repeated() -> Result<()> {
     run(&["unittest", "changes.test_as_of"]).await
 }

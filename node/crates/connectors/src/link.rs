@@ -28,6 +28,8 @@ pub enum Method {
     Mirror,
     /// Into Parquet files, which are written at an interval.
     Export(Duration),
+    /// From a change log into Parquet files, which are written at an interval.
+    ExportChanges(Duration),
     /// From a Kafka topic.
     Consume(ConsumeOptions),
     /// Into a Kafka topic, with these columns as the key unless it is the view's own.
@@ -49,7 +51,14 @@ impl Method {
                 left.retain(|name, value| {
                     name != "format" || !value.eq_ignore_ascii_case("parquet")
                 });
-                Method::Export(interval(&mut left, "1m")?)
+                let interval = interval(&mut left, "1m")?;
+                match left.remove("mode").as_deref() {
+                    None | Some("rows") => Method::Export(interval),
+                    Some("changes") => Method::ExportChanges(interval),
+                    Some(_) => {
+                        return Err(ConnectorError::Invalid("mode takes rows or changes".into()));
+                    }
+                }
             }
             (ForeignKind::Sink, Remote::Topic { .. }) => {
                 Method::Publish(left.remove("key").as_deref().map(column_names))
@@ -81,7 +90,7 @@ impl Method {
             Method::Consume(_) => "format and start",
             Method::Publish(_) => "key",
             Method::Post(_) => "batch_rows and key",
-            Method::Export(_) => "interval, and format 'parquet'",
+            Method::Export(_) | Method::ExportChanges(_) => "mode, interval, and format 'parquet'",
         };
         match left.keys().next() {
             None => Ok(method),

@@ -156,6 +156,9 @@ impl Task {
             Method::Publish(key) => sink::kafka::run(self, key.as_deref()).await,
             Method::Post(options) => sink::webhook::run(self, &options).await,
             Method::Export(interval) => sink::files::run(self, interval).await,
+            Method::ExportChanges(interval) => {
+                Box::pin(sink::change_files::run(self, interval)).await
+            }
         }
     }
 

@@ -122,7 +122,19 @@ async fn check_sink(context: &Context, link: &Link, method: &Method) -> Result<(
     context.check_view_rows(std::slice::from_ref(&link.local))?;
     let rows =
         run_sql(context, &format!("SELECT * FROM {} LIMIT 0", qualified(&link.local))).await?;
-    if let Method::Export(_) = method {
+    let log = context
+        .host
+        .views()
+        .get(&link.local)
+        .and_then(|it| it.current.definition.options.change_log);
+    if matches!(method, Method::ExportChanges(_)) && log.is_none() {
+        return Err(SqlError::invalid(format!(
+            "mode 'changes' needs a change log, and \"{}\" has none; use a materialized view WITH \
+             (history = '1 day')",
+            link.local
+        )));
+    }
+    if let Method::Export(_) | Method::ExportChanges(_) = method {
         return Ok(context.store(&link.remote)?.check_writable()?);
     }
     let is_table =

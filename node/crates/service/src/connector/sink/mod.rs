@@ -1,5 +1,6 @@
 //! The sinks, which copy streams, tables and views to other systems.
 
+pub(super) mod change_files;
 mod coverage;
 pub(super) mod files;
 pub(super) mod kafka;

@@ -18,11 +18,11 @@ use arrow::row::{RowConverter, Rows, SortField};
 
 use super::files::frontier_text;
 use super::postgres_watch::{CHECK_INTERVAL, TargetWatch};
-use super::subscription::{Messages, with_changes};
+use super::subscription::{Messages, cannot_resume, with_changes};
 use crate::change_log::log_of;
 use crate::connector::task::{Result, Task, TaskError};
 use crate::view::changes::UPSERT;
-use crate::view::{Begin, SubscriptionMessage, ViewAccessError, ViewReader};
+use crate::view::{Begin, SubscriptionMessage, ViewReader};
 
 struct Mirror<'a> {
     connection: &'a Connection,
@@ -38,9 +38,8 @@ pub(in crate::connector) async fn run(task: &Task) -> Result<()> {
     connection.take_over(&task.remote_name()).await?;
     let mirror = &mut Mirror::new(task, connection).await?;
     if let Some((from, watch)) = mirror.claim(task).await? {
-        use ViewAccessError::{Forgotten, Replaced};
         match with_changes(task, from, |messages| mirror.follow(task, messages, watch)).await {
-            Err(TaskError::View(Forgotten { .. } | Replaced { .. })) => {}
+            Err(error) if cannot_resume(&error) => {}
             // The log keeps a row that the table refuses, even after it has been corrected.
             Err(error) if error.is_due_to_data() => drop(connection.query("ROLLBACK").await?),
             ended => return ended,

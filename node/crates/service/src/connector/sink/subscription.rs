@@ -3,11 +3,17 @@
 use tokio::sync::mpsc;
 
 use crate::change_log::subscribe_to_view;
-use crate::connector::task::{Result, Task};
+use crate::connector::task::{Result, Task, TaskError};
 use crate::view::{Begin, Subscribe, SubscriptionMessage, ViewAccessError};
 
 pub(super) type Messages =
     mpsc::Receiver<std::result::Result<SubscriptionMessage, ViewAccessError>>;
+
+/// Returns true if a subscription has failed because it must begin with a snapshot.
+pub(super) fn cannot_resume(error: &TaskError) -> bool {
+    use ViewAccessError::{Forgotten, Replaced};
+    matches!(error, TaskError::View(Forgotten { .. } | Replaced { .. }))
+}
 
 /// Subscribes, and runs `follow` on the messages until it returns.
 pub(super) async fn with_changes<F: Future<Output = Result<()>>>(

@@ -1,22 +1,28 @@
 //! Follows a table or view, and sends the difference from the rows that the endpoint has been told.
 //!
-//! Each attempt starts with all rows and compares them with the ledger's. It thus repeats nothing,
-//! and finds the rows that have come or gone while the sink was not running.
+//! An attempt resumes at the ledger's frontier if the view has a change log. Any other starts with
+//! all rows and compares them with the ledger's. It thus repeats nothing, and finds the rows that
+//! have come or gone while the sink was not running.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
-use alluvium_base::clock;
+use alluvium_base::clock::{self, Stopwatch};
 use arrow::array::RecordBatch;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::ledger::{Entries, Entry, Row};
-use super::outbox::{Item, Outbox};
+use super::ledger::{Entries, Entry, Row, Updates};
+use super::outbox::{FRONTIER, Item, Outbox};
+use crate::change_log::log_of;
 use crate::connector::sink::files::frontier_text;
 use crate::connector::sink::kafka::{key_columns, objects};
 use crate::connector::sink::postgres::is_upsert;
-use crate::connector::sink::subscription::{Messages, with_changes};
+use crate::connector::sink::subscription::{Messages, cannot_resume, with_changes};
 use crate::connector::task::{Result, Task, TaskError};
 use crate::view::{Begin, SubscriptionMessage};
+
+/// The least time between two writes of a frontier without changes, which keep it in the history.
+const FRONTIER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The rows of a view, by the name of their key's entry in the ledger.
 struct Comparison {
@@ -40,38 +46,74 @@ pub(super) async fn run(
 ) -> Result<()> {
     let (key, counts_rows, has_copies) = key_columns(task, key)?;
     let mut told = HashMap::new();
+    let mut from = None;
     for (name, entry) in entries {
-        if let Entry::Row(row) = entry {
-            told.insert(name, row);
+        match entry {
+            Entry::Row(row) => drop(told.insert(name, row)),
+            Entry::Frontier(frontier) => from = Begin::after(&frontier),
+            Entry::Request { .. } | Entry::Queued { .. } | Entry::Partition(_) => {}
         }
     }
+    let comparison =
+        &mut Comparison { key, counts_rows, has_copies, told, changed: HashMap::new() };
+    let has_log = log_of(&task.node, &task.link.local).is_some();
+    if let Some(from) = from {
+        if has_log && let Begin::Frontier { frontier, .. } = &from {
+            task.reached(frontier_text(frontier), None);
+            match with_changes(task, from, |it| follow(task, outbox, comparison, has_log, it)).await
+            {
+                Err(error) if cannot_resume(&error) => {}
+                ended => return ended,
+            }
+        }
+        forget_frontier(outbox).await?;
+    }
+
     // Every key is without rows until the snapshot has some.
-    let changed = told.keys().map(|name| (name.clone(), Vec::new())).collect();
-    let comparison = Comparison { key, counts_rows, has_copies, told, changed };
+    comparison.changed = comparison.told.keys().map(|name| (name.clone(), Vec::new())).collect();
     task.copying();
-    with_changes(task, Begin::Snapshot, |messages| follow(task, outbox, comparison, messages)).await
+    with_changes(task, Begin::Snapshot, |it| follow(task, outbox, comparison, has_log, it)).await
 }
 
 async fn follow(
     task: &Task,
     outbox: &mut Outbox<'_>,
-    mut comparison: Comparison,
+    comparison: &mut Comparison,
+    has_log: bool,
     mut messages: Messages,
 ) -> Result<()> {
+    let mut stored: Option<Stopwatch> = None;
     while let Some(message) = messages.recv().await {
-        let SubscriptionMessage::Changes { batch, frontier, .. } = message? else { continue };
+        let SubscriptionMessage::Changes { batch, frontier, view } = message? else { continue };
         if let Some(changes) = batch {
             comparison.add(&changes)?;
         }
-        let Some((_, frontier)) = frontier else { continue };
-        let items = comparison.take_difference()?;
+        let Some((name, frontier)) = frontier else { continue };
+
+        // The log keeps rows that cannot be sent even after they have been corrected.
+        let items = comparison.take_difference();
+        if has_log && items.is_err() {
+            forget_frontier(outbox).await?;
+        }
+        let items = items?;
         if !items.is_empty() {
             task.behind(clock::now());
+        }
+        let is_stale = stored.as_ref().is_none_or(|it| FRONTIER_INTERVAL <= it.elapsed());
+        if !has_log {
             outbox.send("changes", &items).await?;
+        } else if !items.is_empty() || is_stale {
+            outbox.send_up_to("changes", &items, Begin::text_of(&name, &frontier, view)).await?;
+            stored = Some(Stopwatch::start());
         }
         task.reached(frontier_text(&frontier), None);
     }
     Ok(())
+}
+
+/// Makes the next attempt compare all rows.
+async fn forget_frontier(outbox: &mut Outbox<'_>) -> Result<()> {
+    outbox.record(Updates::from([(FRONTIER.to_owned(), None)])).await
 }
 
 impl Comparison {

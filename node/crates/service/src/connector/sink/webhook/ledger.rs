@@ -42,6 +42,13 @@ pub(super) enum Entry {
     /// The row that the endpoint has been given for a key of a table or view.
     #[serde(rename = "row.v1")]
     Row(Row),
+    /// The frontier of a change log up to which all changes are in requests.
+    #[serde(rename = "frontier.v1")]
+    Frontier(String),
+    /// A request that has yet to be opened, with the updates that go with that. It counts only if
+    /// the ledger has its frontier.
+    #[serde(rename = "queued.v1")]
+    Queued { frontier: String, body: String, updates: Updates },
 }
 
 /// The end of the events that have been put into requests.
@@ -133,10 +140,15 @@ mod tests {
                 Entry::Row(Row { json: "{}".into(), copies: 2 }),
                 r#"{"row.v1":{"json":"{}","copies":2}}"#,
             ),
+            (Entry::Frontier("v=0:1@2".into()), r#"{"frontier.v1":"v=0:1@2"}"#),
         ];
         for (entry, text) in stored {
             assert_eq!(json!(entry).to_string(), text);
             assert_eq!(serde_json::from_str::<Entry>(text).unwrap(), entry);
         }
+        let text = r#"{"queued.v1":{"frontier":"f","body":"b","updates":{"n":null}}}"#;
+        let updates = [("n".into(), None)].into();
+        let queued = Entry::Queued { frontier: "f".into(), body: "b".into(), updates };
+        assert_eq!(serde_json::from_str::<Entry>(text).unwrap(), queued);
     }
 }
