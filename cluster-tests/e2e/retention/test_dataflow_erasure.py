@@ -136,15 +136,15 @@ class DataflowErasure(unittest.TestCase):
         self.assert_rows(node, "TABLE once", (3, "bob"), (4, "cy"), (9, "bob"))
 
     def test_a_view_that_cannot_follow_is_in_the_way(self) -> None:
-        best = "AS SELECT customer, cents FROM orders ORDER BY cents DESC LIMIT 2"
+        best = "AS SELECT customer || item AS c, cents FROM orders WHERE item > 0"
         [node] = self.start(1, best=best)
         without_events = node.error(ERASE)
-        self.assertIn('"best" keeps only the best rows', without_events)
+        self.assertIn('"best" may have deleted values', without_events)
         self.assertIn("accept_history_loss", node.error("DELETE FROM orders"))
         self.order(node, ANN, 2, 700, is_kept=False)
         self.assertEqual(node.error(ERASE), without_events)
         self.assertIn("in a transaction", node.error(f"BEGIN; {ERASE}; COMMIT"))
-        self.assert_rows(node, "TABLE best", (ANN, 900), (ANN, 800))
+        self.assert_rows(node, "SELECT c FROM best WHERE cents > 500", (f"{ANN}1",), (f"{ANN}2",))
 
         node.sql("REBUILD VIEW best WITH (accept_history_loss = true)")
         self.assertIn("= or IN", node.error("DELETE FROM orders WHERE customer LIKE '%7f3c%'"))
@@ -156,8 +156,6 @@ class DataflowErasure(unittest.TestCase):
         [node] = self.start(1)
         self.assertIn("outside a transaction", node.error(f"BEGIN; {ERASE}; COMMIT"))
 
-        # Not every view can find its rows by `id`.
-        self.assertIn("accept_history_loss", node.error("DELETE FROM orders WHERE id = 1"))
         for name in VIEWS.keys() - {"large"}:
             node.sql(f"DROP MATERIALIZED VIEW {name}")
         node.sql("DELETE FROM orders WHERE id = 1 AND customer IN ('nobody', 'bob')")
@@ -173,12 +171,21 @@ class DataflowErasure(unittest.TestCase):
         node.sql(f"DELETE FROM kept WHERE customer = '{ANN}'")
         self.assert_rows(node, "TABLE best", ("bob", 300), ("cy", 200))
 
-    def test_a_fold_that_stays_is_not_in_the_way(self) -> None:
+    def test_a_reader_keeps_its_history_when_a_fold_is_replaced(self) -> None:
         counts = "AS SELECT count(*) AS n FROM orders"
         above = "AS SELECT customer, n FROM orders CROSS JOIN counts"
         [node] = self.start(1, counts=counts, above=above)
         node.sql(ERASE)
         self.assert_rows(node, "TABLE above", ("bob", 4), ("cy", 4))
+
+        # A statement that finds events gives the fold a new generation.
+        for count in (5, 6):
+            self.order(node, ANN, 2, 700, is_kept=False)
+            node.sql(ERASE)
+            self.assert_rows(node, "TABLE above", ("bob", count), ("cy", count))
+        with killed(node):
+            pass
+        self.assert_rows(node, "TABLE above", ("bob", 6), ("cy", 6))
 
     def test_orders_that_arrive_meanwhile_count(self) -> None:
         [node] = self.start(1)

@@ -56,7 +56,7 @@ class Erasure(FoldCase):
         self.assert_view(node, "total", (6, 3100))
 
     def test_a_view_that_would_keep_her_name_is_in_the_way(self) -> None:
-        columns = "count(*) AS n, count(DISTINCT customer) AS buyers"
+        columns = "count(*) AS n, count(DISTINCT customer || item) AS buyers"
         [node] = self.start(1, reach=f"SELECT {columns} FROM orders")
         self.assertIn('"reach" may have deleted values in the state of', node.error(ERASE))
         partly = f"{ERASE} AND cents = 100"

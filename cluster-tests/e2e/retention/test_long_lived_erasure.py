@@ -107,10 +107,9 @@ class TemporalJoins(LongLivedCase):
         self.add("orders", ANN, 0)
         self.expire()
         self.add("orders", ANN, 1)
-        self.assertIn('view "names"', node.error(ERASE))
-        node.sql("DROP MATERIALIZED VIEW names")
         self.assertIn('view "regions" cannot find the events', node.noticed(ERASE)[1])
         self.assertEqual(self.rows("TABLE regions"), [("north", 2)])
+        self.assertEqual(self.rows("TABLE names"), [])
 
 
 HORIZON = "WITH (dataflow = true, final_after = '5 minutes')"
@@ -308,12 +307,11 @@ class Unions(LongLivedCase):
         self.assertEqual(self.rows("TABLE balances"), [("bob", 70)])
         self.assert_her_name_leaves_the_disk()
 
-    def test_a_column_of_another_name_is_in_the_way(self) -> None:
+    def test_equal_numbers_of_other_things_are_in_the_way(self) -> None:
         node = self.start(
-            "CREATE STREAM deliveries (supplier TEXT)",
-            names="AS SELECT customer FROM {0} UNION ALL SELECT supplier FROM deliveries",
+            "CREATE STREAM deliveries (supplier INT) WITH (retention = '1 second')",
+            numbers="AS SELECT item FROM {0} UNION ALL SELECT supplier FROM deliveries",
         )
-        self.order(ANN, 0)
-        self.expire()
-        self.order(ANN, 1)
-        self.assertIn('"names" mixes the rows', node.error(ERASE))
+        node.sql("INSERT INTO deliveries VALUES (1)")
+        self.expire("deliveries")
+        self.assertIn('"numbers" mixes the rows', node.error("DELETE FROM orders WHERE item = 1"))

@@ -42,6 +42,16 @@ async fn one_customer_is_erased_from_dataflows() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_key_leaves_the_aggregates_of_folds() -> Result<()> {
+    run(&["unittest", "retention.test_erased_values"]).await
+}
+
+#[tokio::test]
+async fn a_key_leaves_dataflows_that_mix_it_with_others() -> Result<()> {
+    run(&["unittest", "retention.test_erasure_shapes"]).await
+}
+
+#[tokio::test]
 async fn one_customer_is_erased_from_views_that_run_for_years() -> Result<()> {
     run(&["unittest", "retention.test_long_lived_erasure"]).await
 }

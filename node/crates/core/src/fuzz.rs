@@ -242,7 +242,8 @@ fn dataflow_heir(definition: crate::view::ViewDefinition) -> MetaCommand {
 /// Returns a command with both edits of a view's state.
 fn erasure() -> MetaCommand {
     let cut = Frontier([(PartitionNumber(0), Offset(7))].into());
-    let erased = ErasedKeys { columns: [0].into(), hashes: [[9; 32]].into() };
+    let erased =
+        ErasedKeys { columns: [0].into(), hashes: [[9; 32]].into(), arguments: [(1, 0)].into() };
     let edits = [Edit::Delete { cut, erased }, Edit::Measures(vec![Some(0), None])];
     let heirs = edits.map(|edit| Lineage {
         predecessor: ViewId(1),

@@ -7,6 +7,7 @@
 //! edit:    1 u8, delete | cut: list of (partition u32 | offset u64) | columns: list of u16
 //!                       | keys: list of 32 bytes
 //!          2 u8, measures | list of optional u16
+//!          3 u8, delete values | as a delete | list of (aggregate u16 | argument u16)
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use crate::time::Time;
 
 const KIND_DELETE: u8 = 1;
 const KIND_MEASURES: u8 = 2;
+const KIND_DELETE_VALUES: u8 = 3;
 
 /// The most keys that one statement erases from all views. They must fit into a message.
 pub const ERASED_KEYS_MAX: usize = 10_000;
@@ -44,8 +46,9 @@ pub enum Edit {
     /// Follows a `DELETE` on the stream.
     Delete {
         /// The end of the stream when the statement began. Later events count unless it found them.
+        /// It is empty if all retained events are folded again.
         cut: Frontier,
-        /// The groups that go.
+        /// The groups or values that go.
         erased: ErasedKeys,
     },
     /// Changes the aggregates. For each, this has its index in the predecessor, unless it is new.
@@ -59,6 +62,9 @@ pub struct ErasedKeys {
     pub columns: BTreeSet<u16>,
     /// The hashes of their encoded values.
     pub hashes: BTreeSet<KeyHash>,
+    /// Aggregates, each with one of its arguments. If there are any, the groups stay, and only lose
+    /// values of those arguments. A hash then also covers the value.
+    pub arguments: BTreeSet<(u16, u16)>,
 }
 
 impl Lineage {
@@ -106,7 +112,8 @@ impl Edit {
     fn encode(&self, writer: &mut Writer) {
         match self {
             Edit::Delete { cut, erased } => {
-                writer.u8(KIND_DELETE);
+                let has_values = !erased.arguments.is_empty();
+                writer.u8(if has_values { KIND_DELETE_VALUES } else { KIND_DELETE });
                 writer.count(cut.0.len());
                 for (partition, offset) in &cut.0 {
                     writer.u32(partition.0);
@@ -116,6 +123,13 @@ impl Edit {
                 erased.columns.iter().for_each(|column| writer.u16(*column));
                 writer.count(erased.hashes.len());
                 erased.hashes.iter().for_each(|hash| writer.raw(hash));
+                if has_values {
+                    writer.count(erased.arguments.len());
+                    for (aggregate, argument) in &erased.arguments {
+                        writer.u16(*aggregate);
+                        writer.u16(*argument);
+                    }
+                }
             }
             Edit::Measures(sources) => {
                 writer.u8(KIND_MEASURES);
@@ -131,14 +145,18 @@ impl Edit {
     fn decode(reader: &mut Reader<'_>) -> Result<Edit, Malformed> {
         let at = reader.position();
         match reader.u8()? {
-            KIND_DELETE => {
+            kind @ (KIND_DELETE | KIND_DELETE_VALUES) => {
                 let mut cut = Vec::new();
                 for _ in 0..reader.count(12)? {
                     cut.push((PartitionNumber(reader.u32()?), Offset(reader.u64()?)));
                 }
                 check_ascending(cut.iter().map(|(partition, _)| partition))?;
                 let cut = Frontier(cut.into_iter().collect());
-                Ok(Edit::Delete { cut, erased: ErasedKeys::decode(reader)? })
+                let mut erased = ErasedKeys::decode(reader)?;
+                if kind == KIND_DELETE_VALUES {
+                    erased.arguments = decode_arguments(reader)?;
+                }
+                Ok(Edit::Delete { cut, erased })
             }
             KIND_MEASURES => {
                 let mut sources = Vec::new();
@@ -169,8 +187,21 @@ impl ErasedKeys {
         Ok(ErasedKeys {
             columns: BTreeSet::from_iter(columns),
             hashes: BTreeSet::from_iter(hashes),
+            arguments: BTreeSet::new(),
         })
     }
+}
+
+fn decode_arguments(reader: &mut Reader<'_>) -> Result<BTreeSet<(u16, u16)>, Malformed> {
+    let mut arguments = Vec::new();
+    for _ in 0..reader.count(4)? {
+        arguments.push((reader.u16()?, reader.u16()?));
+    }
+    if arguments.is_empty() {
+        return Err(Malformed::inconsistent("an erasure of values names no aggregate"));
+    }
+    check_ascending(arguments.iter())?;
+    Ok(BTreeSet::from_iter(arguments))
 }
 
 /// Refuses any form of a set but the one in which it is written.

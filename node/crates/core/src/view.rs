@@ -196,6 +196,8 @@ pub struct View {
     pub lineage: Option<Arc<Lineage>>,
     /// The plan that a dataflow runs for as long as it fits the view's inputs.
     pub plan: Option<StoredPlan>,
+    /// The earlier generation that the plans of its readers name, if a `DELETE` has renewed that.
+    pub alias: Option<ViewId>,
 }
 
 /// The optimized query of a dataflow, in a form that only the SQL engine reads.
@@ -208,6 +210,12 @@ pub struct StoredPlan {
 }
 
 impl View {
+    /// Returns the id by which the plan of a dataflow that contains this view names it.
+    #[must_use]
+    pub fn id_in_plans(&self) -> ViewId {
+        self.alias.unwrap_or(self.id)
+    }
+
     /// Returns the number of the plan that may be stored next.
     #[must_use]
     pub fn next_plan_number(&self) -> u32 {
@@ -235,6 +243,7 @@ impl View {
             created_at: table.created_at,
             lineage: None,
             plan: None,
+            alias: None,
         }
     }
 }

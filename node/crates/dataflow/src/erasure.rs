@@ -8,7 +8,8 @@
 //!    streams of a union, it begins at the first event that is held.
 //! 3. It records the erasure in its progress.
 //!
-//! The first step undoes the second, so a copy that is interrupted simply begins again.
+//! The first step undoes the second, so a copy that is interrupted simply begins again. If the
+//! result depends on the position even so, [one copy erases for all](crate::erasure_turn).
 
 use std::sync::Arc;
 
@@ -117,14 +118,18 @@ impl Stepper<'_> {
 
     async fn apply_erasure(
         &self,
-        state: WriteGuard,
+        mut state: WriteGuard,
         erasure: &Erasure,
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
         let eraser = Eraser::new(&self.plan.graph, erasure, self.host.hash_key());
         let eraser = Arc::new(eraser.map_err(SqlError::internal)?);
-        let state = self.remove_rows(state, &eraser).await?;
-        let mut state = self.restore_events(state, &eraser, erasure, pins).await?;
+        if self.is_positional(&eraser, erasure) && !state.is_fork() {
+            state = self.await_turn(state, erasure, pins).await?;
+        }
+        state = self.remove_rows(state, &eraser).await?;
+        state = self.restore_events(state, &eraser, erasure, pins).await?;
+        state = self.remove_rows(state, &Arc::new(eraser.cleanup())).await?;
 
         let plan = Arc::clone(self.plan);
         let id = erasure.id;
@@ -175,6 +180,7 @@ impl Stepper<'_> {
         let stream_of = |scan: &usize| self.plan.streams[self.plan.scans[*scan].stream].id;
         let mut pins = pins.clone();
         pins.retain(|id, _| scans.iter().any(|scan| stream_of(scan) == *id));
+        pins.retain(|id, _| *id == erasure.stream || self.plan.graph.can_reread());
         for (id, (_, partitions)) in &mut pins {
             for pin in partitions.iter_mut() {
                 pin.start = pin.start.max(self.cut(erasure, *id, pin.partition));

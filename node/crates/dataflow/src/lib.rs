@@ -42,6 +42,7 @@ pub mod bound;
 mod closing;
 pub mod copies;
 mod erasure;
+mod erasure_turn;
 pub mod feed;
 pub mod fork;
 pub mod heir;

@@ -107,14 +107,22 @@ impl Stepper<'_> {
         Ok((state, Import::Refused(refusals)))
     }
 
-    /// Returns the chunks of a node's state, unless this node could not go on with it.
-    async fn offer(&self, node: NodeId, pins: &Pins) -> Result<FragmentOutput, SqlError> {
+    /// Returns the progress and the chunks of a node's state.
+    pub(crate) async fn ask_state(
+        &self,
+        node: NodeId,
+    ) -> Result<(Progress, FragmentOutput), SqlError> {
         let plan = self.plan;
         let id = ShardId { view: self.view.id, shard: plan.shard, fingerprint: plan.fingerprint };
         let asked = self.host.ask_peer(node, ShardRequest::Export(id).encode());
         let mut response = in_time(asked).await?;
         let first = in_time(response.try_next()).await?.unwrap_or_default();
-        let progress = Progress::decode(&first).map_err(SqlError::unavailable)?;
+        Ok((Progress::decode(&first).map_err(SqlError::unavailable)?, response))
+    }
+
+    /// Returns the chunks of a node's state, unless this node could not go on with it.
+    async fn offer(&self, node: NodeId, pins: &Pins) -> Result<FragmentOutput, SqlError> {
+        let (progress, response) = self.ask_state(node).await?;
         if self.lacks_counted_events(&progress) {
             return Err(SqlError::unavailable("its state lacks events that DELETE has hidden"));
         }
@@ -135,7 +143,7 @@ fn progress_in(store: &dyn StateStore, fingerprint: u64) -> Option<Progress> {
 
 /// Writes the chunks in the place of the state. The lock moves into the thread that writes, so a
 /// caller that is cancelled leaves all of the state behind or none.
-async fn receive(
+pub(crate) async fn receive(
     mut state: WriteGuard,
     mut chunks: FragmentOutput,
 ) -> Result<(WriteGuard, Result<(), SqlError>), SqlError> {

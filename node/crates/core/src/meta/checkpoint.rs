@@ -22,6 +22,7 @@
 //!             | lineages, as in `super::inheritance` | deletions, as in `super::deletions`
 //!             | optional last unbound view u64 | revision, as in `super::revision`
 //!             | holds, as in `super::holds_codec`
+//! version 14: aliases, as in `super::aliases`
 //! ```
 //!
 //! The dropped streams follow the named ones in the list of streams.
@@ -66,7 +67,8 @@ use crate::ids::{Epoch, GroupId, ProducerId, StreamId, ViewId};
 use crate::stream::{Stream, Survive};
 use crate::time::Time;
 
-const VERSION: u8 = 13;
+const VERSION: u8 = 14;
+const VERSION_WITHOUT_ALIASES: u8 = 13;
 const VERSION_WITHOUT_REVISION: u8 = 12;
 const VERSION_WITHOUT_EXEMPT: u8 = 11;
 const VERSION_WITHOUT_FOREIGN: u8 = 10;
@@ -147,6 +149,9 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
         encode_revision(&mut writer, meta);
         meta.holds.encode(&mut writer);
     }
+    if VERSION_WITHOUT_ALIASES < version {
+        meta.views.encode_aliases(&mut writer);
+    }
     writer.finish()
 }
 
@@ -158,14 +163,16 @@ fn encode_revision(writer: &mut Writer, meta: &Meta) {
 
 /// Returns the oldest version that can hold the state.
 fn oldest_version(meta: &Meta) -> u8 {
-    if meta.last_unbound_view.is_some()
+    if !meta.views.aliases().is_empty() {
+        VERSION
+    } else if meta.last_unbound_view.is_some()
         || meta.revision != Revision::default()
         || meta.deletions.serial != 0
         || meta.holds.serial != 0
         || !meta.views.lineages().is_empty()
         || !meta.views.plans().is_empty()
     {
-        VERSION
+        VERSION_WITHOUT_ALIASES
     } else if meta.last_exempt_stream.is_some() || meta.access.uses_row_security() {
         VERSION_WITHOUT_REVISION
     } else if !meta.foreign.is_empty() || meta.tier.token != 0 {
@@ -257,6 +264,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         meta.last_unbound_view = reader.flag()?.then(|| reader.u64().map(ViewId)).transpose()?;
         meta.revision = Revision::decode(&mut reader)?;
         meta.holds = Arc::new(Holds::decode(&mut reader)?);
+    }
+    if VERSION_WITHOUT_ALIASES < version {
+        meta.views.decode_aliases(&mut reader)?;
     }
     reader.end()?;
     for stream in streams.into_values() {

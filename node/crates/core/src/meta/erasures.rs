@@ -16,14 +16,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::holds::{History, Holds, Inputs};
+use super::holds::{History, Holds};
 use super::holds_codec::{decode_frontier, encode_frontier};
 use super::{AlterStream, Meta, MetaOutcome};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{StreamId, ViewId};
 use crate::lineage::{KeyHash, Lineage, check_ascending};
 use crate::stream::{Frontier, Stream};
-use crate::view::{View, ViewEntry};
 
 const ERASURE_BYTES_MIN: usize = 32;
 
@@ -43,7 +42,8 @@ pub struct Erasure {
     /// The end of the deleted events, if they leave a trace in the state: they go on counting,
     /// have displaced other rows, or have moved a watermark.
     pub counted: Frontier,
-    /// The sources whose rows go if they have an erased key.
+    /// The sources whose rows go if they have an erased key. One without columns is only read
+    /// again, because a union mixes its rows with theirs.
     pub sources: KeyColumns,
     /// The hashes of the erased keys.
     pub keys: BTreeSet<KeyHash>,
@@ -172,29 +172,6 @@ impl History {
     }
 }
 
-impl Holds {
-    /// Returns a view below a dataflow that gets a new generation when events of a stream are
-    /// deleted. The state of the dataflow would end with the present one.
-    #[must_use]
-    pub fn renewed_below<'a>(
-        &self,
-        view: &View,
-        stream: StreamId,
-        streams: &'a BTreeMap<String, Arc<Stream>>,
-        views: &'a BTreeMap<String, ViewEntry>,
-    ) -> Option<&'a View> {
-        let kept = self.irreplaceable_over(stream, views);
-        let is_renewed = |below: &&View| {
-            let definition = &below.definition;
-            let inputs = Inputs::of(&definition.reads, streams, views);
-            let reads_stream = inputs.streams.iter().any(|input| input.id == stream);
-            definition.has_state() && reads_stream && kept.iter().all(|it| it.id != below.id)
-        };
-        let inputs = Inputs::of(&view.definition.reads, streams, views);
-        inputs.views.into_iter().map(|entry| &*entry.current).find(is_renewed)
-    }
-}
-
 impl Meta {
     /// Applies a `DELETE` through which some dataflows keep their state, and some folds theirs.
     pub(super) fn erase(
@@ -208,6 +185,8 @@ impl Meta {
         }
 
         // Record the erasures first, which exempts their views from starting over.
+        let readers = BTreeSet::from_iter(erasures.keys().copied());
+        let contained = self.contained_in(&readers);
         let before = Arc::clone(&self.holds);
         let Holds { streams, views, .. } = Arc::make_mut(&mut self.holds);
         for (view, mut erasure) in erasures {
@@ -223,7 +202,9 @@ impl Meta {
         }
 
         let outcome = self.delete_with_heirs(heirs, Some(alter));
-        if outcome != MetaOutcome::StreamAltered {
+        if outcome == MetaOutcome::StreamAltered {
+            self.keep_readers(&readers, contained);
+        } else {
             self.holds = before;
         }
         outcome
@@ -255,14 +236,11 @@ impl Meta {
             return if is_retry { Some(MetaOutcome::NothingToDo) } else { outdated() };
         }
 
-        let deletes_events = stream.map(|stream| stream.definition.schema.deleted())
-            != Some(alter.definition.schema.deleted());
         for view in self.views.generations() {
             let Some(erasure) = erasures.get(&view.id) else { continue };
             let history = self.holds.history(view.id);
             let is_next = history.is_some_and(|it| it.erasures.newest < erasure.id);
-            let renewed = self.holds.renewed_below(view, alter.id, self.streams(), self.views());
-            if !is_next || erasure.stream != alter.id || (deletes_events && renewed.is_some()) {
+            if !is_next || erasure.stream != alter.id {
                 return outdated();
             }
         }

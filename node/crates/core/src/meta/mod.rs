@@ -38,6 +38,7 @@
 
 pub mod access;
 mod admission;
+mod aliases;
 mod alter;
 pub mod catalog;
 pub mod change_logs;

@@ -295,6 +295,7 @@ pub fn decode_view(reader: &mut Reader<'_>) -> Result<View, Malformed> {
         definition: decode_view_definition(reader)?,
         lineage: None,
         plan: None,
+        alias: None,
     })
 }
 

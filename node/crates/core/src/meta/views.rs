@@ -342,6 +342,7 @@ impl Views {
                 let view = Arc::make_mut(view);
                 view.id = ViewId(allocate_id(&mut self.next_id));
                 view.lineage = None;
+                view.alias = None;
             }
         }
         self.forget_ended();
@@ -360,7 +361,7 @@ impl Views {
 
     fn begin(&mut self, definition: ViewDefinition, created_at: Time) -> Arc<View> {
         let id = ViewId(allocate_id(&mut self.next_id));
-        Arc::new(View { id, definition, created_at, lineage: None, plan: None })
+        Arc::new(View { id, definition, created_at, lineage: None, plan: None, alias: None })
     }
 
     /// Returns an input of the definition that does not exist. The folded stream is matched by id,

@@ -327,6 +327,45 @@ fn a_deletion_and_a_release_exclude_each_other() {
 }
 
 #[test]
+fn a_reader_outlasts_a_view_that_its_erasure_renews() {
+    let mut meta = cluster();
+    let mut fold = create_view("below", "s", ViewOptions::default());
+    if let MetaCommand::CreateView { definition, .. } = &mut fold {
+        (definition.materialized, definition.folds) = (true, Some(STREAM));
+    }
+    apply(&mut meta, &fold);
+    let view = create_confirmed(&mut meta, "below", dataflow());
+    flush(&mut meta, 20, |_| true);
+    assert!(releases(&mut meta, 20));
+
+    let mut events = DeletedEvents::default();
+    events.add(PARTITION, Vec::from_iter(std::iter::once(Offset(25)..Offset(26))));
+    let MetaCommand::AlterStream(mut alter) = alter(&meta, SchemaChange::Delete(events)) else {
+        unreachable!()
+    };
+    alter.readers = [(ViewId(1), "TABLE s".into())].into();
+    let erasure = Erasure {
+        id: 7,
+        stream: STREAM,
+        cut: Frontier::default(),
+        counted: Frontier::default(),
+        sources: [].into(),
+        keys: [].into(),
+    };
+    let erase = Inheritance::Erase { erasures: [(view, erasure)].into(), heirs: Vec::new(), alter };
+    assert_eq!(
+        apply(&mut meta, &MetaCommand::Inherit(Box::new(erase))),
+        MetaOutcome::StreamAltered
+    );
+    assert_eq!(current(&meta), view);
+
+    // The checkpoint has the version 14, and the alias 1 of the generation 3.
+    let checkpoint = hex(&meta.checkpoint());
+    assert!(checkpoint.starts_with("0e"));
+    assert!(checkpoint.ends_with("0100000003000000000000000100000000000000"));
+}
+
+#[test]
 fn an_erasure_is_kept_until_every_holder_has_flushed_it() {
     let mut meta = cluster();
     let view = create_confirmed(&mut meta, "s", dataflow());

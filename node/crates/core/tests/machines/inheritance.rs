@@ -36,7 +36,8 @@ fn lineage(predecessor: u64, edit: Edit) -> Lineage {
 
 fn erasure(predecessor: u64) -> Lineage {
     let cut = Frontier([(PartitionNumber(0), Offset(7))].into());
-    let erased = ErasedKeys { columns: [2].into(), hashes: [[0xee; 32]].into() };
+    let erased =
+        ErasedKeys { columns: [2].into(), hashes: [[0xee; 32]].into(), ..ErasedKeys::default() };
     lineage(predecessor, Edit::Delete { cut, erased })
 }
 
@@ -147,6 +148,11 @@ fn the_command_and_the_state_have_fixed_bytes() {
     let command = delete(erasure(1), None);
     assert_eq!(hex(&command.encode()), bytes(&format!("01 34 01 01w {erased} 00")));
     assert!(with_stream(INHERITED_STATE - 1).check_cluster_version(&command).is_err());
+
+    let values = ErasedKeys { arguments: [(4, 1)].into(), ..ErasedKeys::default() };
+    let heir = lineage(1, Edit::Delete { cut: Frontier::default(), erased: values });
+    let expected = format!("01 34 01 01w {common} 03 00w 00w 00w 01w 0400 0100 00");
+    assert_eq!(hex(&delete(heir, None).encode()), bytes(&expected));
 
     let mut meta = with_fold();
     let heir = lineage(1, Edit::Measures(vec![None, Some(5)]));

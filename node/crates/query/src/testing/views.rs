@@ -359,7 +359,14 @@ impl Streams {
     fn begin(&mut self, definition: ViewDefinition, resumed: u32) -> ViewEntry {
         self.view_id += 1;
         let id = ViewId(self.view_id);
-        let view = View { id, definition, created_at: Time(self.now), lineage: None, plan: None };
+        let view = View {
+            id,
+            definition,
+            created_at: Time(self.now),
+            lineage: None,
+            plan: None,
+            alias: None,
+        };
         ViewEntry { current: Arc::new(view), next: None, built: true, resumed }
     }
 

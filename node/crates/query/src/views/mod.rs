@@ -23,6 +23,7 @@ mod cache;
 pub(crate) mod compile;
 mod condition;
 pub(crate) mod dataflow;
+mod derivation;
 pub(crate) mod evaluate_error;
 pub(crate) mod expand;
 mod explain;

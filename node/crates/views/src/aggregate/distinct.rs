@@ -11,9 +11,9 @@ use arrow::datatypes::DataType;
 
 use super::codec::{Reader, put_varint};
 use super::grouped::{Kernel, SelectedCells};
-use super::item::{Item, TableState};
+use super::item::{Item, TableState, erased_items};
 use super::rows::Rows;
-use super::{Aggregate, AggregateCall, StateError, tag};
+use super::{Aggregate, AggregateCall, AreErased, StateError, tag};
 
 /// A set with more values is large.
 const SMALL_VALUES_MAX: usize = 4_096;
@@ -141,6 +141,19 @@ impl<I: Item> Kernel for Distinct<I> {
             cell.insert(value.borrow());
         }
         *heap += cell.heap_bytes() - before;
+        Ok(())
+    }
+
+    fn erase(
+        &self,
+        cell: &mut Set<I>,
+        _: usize,
+        are_erased: &AreErased<'_>,
+    ) -> Result<(), StateError> {
+        for value in erased_items(cell.values.iter(), &self.data_type, are_erased)? {
+            cell.bytes -= value.heap_bytes();
+            cell.values.remove::<I>(&value);
+        }
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::codec::{Reader, put_varint};
 use super::grouped::{Kernel, SelectedCells};
 use super::rows::Rows;
-use super::{Order, StateError, tag};
+use super::{AreErased, Order, StateError, tag};
 use crate::group::{KeyCodec, KeyColumn};
 
 /// The selected row of one group.
@@ -159,6 +159,27 @@ impl Kernel for FirstLast {
         rows.each(&not_null, |row, slot| {
             self.offer(&mut cells[slot], keys.get(row), values.get(row), heap);
         });
+        Ok(())
+    }
+
+    fn erase(
+        &self,
+        cell: &mut SelectedRow,
+        argument: usize,
+        are_erased: &AreErased<'_>,
+    ) -> Result<(), StateError> {
+        if !cell.is_some {
+            return Ok(());
+        }
+        let moved = self.moved_nulls[..argument].iter().filter(|is_moved| **is_moved).count();
+        let (codec, bytes, column) = match argument {
+            0 => (&self.values, &cell.value, 0),
+            _ => (&self.keys, &cell.key, argument - 1 + moved),
+        };
+        let columns = codec.decode(std::iter::once(bytes.as_slice()));
+        if are_erased(&columns.map_err(|error| malformed(&error))?[column])?[0] {
+            *cell = SelectedRow::default();
+        }
         Ok(())
     }
 

@@ -23,9 +23,9 @@ use arrow::datatypes::{DataType, Field, Fields};
 
 use super::codec::{Reader, put_varint};
 use super::grouped::{Kernel, SelectedCells};
-use super::item::{Item, TableState};
+use super::item::{Item, TableState, erased_items};
 use super::rows::Rows;
-use super::{StateError, tag};
+use super::{AreErased, StateError, tag};
 
 /// The maximum `k`.
 pub const K_MAX: usize = 1000;
@@ -145,6 +145,19 @@ impl<I: Item> Kernel for FrequentItems<I> {
             }
             Ok(())
         })
+    }
+
+    fn erase(
+        &self,
+        cell: &mut Counters<I>,
+        _: usize,
+        are_erased: &AreErased<'_>,
+    ) -> Result<(), StateError> {
+        for value in erased_items(cell.counts.keys(), &self.data_type, are_erased)? {
+            cell.bytes -= value.heap_bytes();
+            cell.counts.remove::<I>(&value);
+        }
+        Ok(())
     }
 
     fn encode(&self, cell: &Counters<I>, out: &mut Vec<u8>) {

@@ -9,7 +9,7 @@ use arrow::datatypes::DataType;
 
 use super::codec::Reader;
 use super::rows::Rows;
-use super::{AggregateCall, AggregateMode, StateError, States};
+use super::{AggregateCall, AggregateMode, AreErased, StateError, States};
 
 /// The operations of one aggregate on a cell, which holds the state of one group.
 pub(super) trait Kernel: Send + Sync + Debug {
@@ -76,6 +76,22 @@ pub(super) trait Kernel: Send + Sync + Debug {
     ) -> Result<(), StateError> {
         let _ = (cell, heap);
         Err(value.malformed("it has no distinct values"))
+    }
+
+    /// See [`States::erase`]. The default suits a cell whose result is its only value.
+    fn erase(
+        &self,
+        cell: &mut Self::Cell,
+        argument: usize,
+        are_erased: &AreErased<'_>,
+    ) -> Result<(), StateError> {
+        let _ = argument;
+        let value =
+            self.finish(&SelectedCells { cells: std::slice::from_ref(cell), slots: &[0] })?;
+        if are_erased(&value)?[0] {
+            *cell = Self::Cell::default();
+        }
+        Ok(())
     }
 
     /// Returns the heap memory that the cell owns.
@@ -210,6 +226,19 @@ impl<K: Kernel + 'static> States for Grouped<K> {
     fn insert(&mut self, slot: u32, value: &[u8]) -> Result<(), StateError> {
         let mut value = Reader::new(value, K::WHAT);
         self.kernel.insert(&mut self.cells[slot as usize], &mut value, &mut self.heap)
+    }
+
+    fn erase(
+        &mut self,
+        slot: u32,
+        argument: usize,
+        are_erased: &AreErased<'_>,
+    ) -> Result<(), StateError> {
+        let cell = &mut self.cells[slot as usize];
+        let before = self.kernel.heap_bytes(cell);
+        self.kernel.erase(cell, argument, are_erased)?;
+        self.heap = self.heap + self.kernel.heap_bytes(cell) - before;
+        Ok(())
     }
 
     fn encode(&self, slot: u32, out: &mut Vec<u8>) {

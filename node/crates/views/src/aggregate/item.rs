@@ -10,10 +10,10 @@ use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::DataType;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::StateError;
 use super::codec::{Reader, put_varint};
 use super::rows::Rows;
 use super::words::{Word, from_bytes, from_wides, from_words, wides, words};
+use super::{AreErased, StateError};
 use crate::bytes_column::BytesColumn;
 
 /// Part of the stored format: changing the seed would invalidate existing sketches.
@@ -52,6 +52,19 @@ pub(super) trait Item:
 
     /// Builds an array of `data_type`. Returns `None` if a value is invalid for the type.
     fn array(data_type: &DataType, values: &[&Self::Ref]) -> Option<ArrayRef>;
+}
+
+/// Returns copies of the items that are erased.
+pub(super) fn erased_items<'a, I: Item>(
+    items: impl Iterator<Item = &'a I>,
+    data_type: &DataType,
+    are_erased: &AreErased<'_>,
+) -> Result<Vec<I>, StateError> {
+    let items: Vec<&I::Ref> = items.map(Borrow::borrow).collect();
+    let invalid = || Reader::new(&[], "an aggregate").malformed("a value is invalid for its type");
+    let verdicts = are_erased(&I::array(data_type, &items).ok_or_else(invalid)?)?;
+    let erased = items.into_iter().zip(verdicts).filter(|(_, is_erased)| *is_erased);
+    Ok(erased.map(|(item, _)| I::own(item)).collect())
 }
 
 /// An owned byte string.

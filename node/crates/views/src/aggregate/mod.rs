@@ -183,6 +183,9 @@ pub struct AggregateCall {
     pub output_type: DataType,
 }
 
+/// Tells for each value whether it is erased.
+pub type AreErased<'a> = dyn Fn(&ArrayRef) -> Result<Vec<bool>, StateError> + 'a;
+
 /// The states of one aggregate, for groups in slots `0..len`.
 pub trait States: Any + Send + Sync + Debug {
     /// Sets the number of slots. New slots hold the empty state.
@@ -237,6 +240,21 @@ pub trait States: Any + Send + Sync + Debug {
     fn insert(&mut self, slot: u32, value: &[u8]) -> Result<(), StateError> {
         let _ = slot;
         Err(codec::Reader::new(value, "an aggregate").malformed("it has no distinct values"))
+    }
+
+    /// Removes from a slot what it keeps of the rows in which an argument has an erased value. The
+    /// aggregate must keep values of that argument.
+    ///
+    /// # Errors
+    /// Fails if the values cannot be listed, or `are_erased` fails.
+    fn erase(
+        &mut self,
+        slot: u32,
+        argument: usize,
+        are_erased: &AreErased<'_>,
+    ) -> Result<(), StateError> {
+        let _ = (slot, argument, are_erased);
+        Err(codec::Reader::new(&[], "an aggregate").malformed("it keeps no values"))
     }
 
     /// Appends a slot's state in a versioned, self-delimiting encoding.

@@ -48,18 +48,18 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// An aggregate over columns of the input.
 #[derive(Debug)]
 pub struct Call {
-    call: AggregateCall,
-    arguments: Range<usize>,
+    pub(super) call: AggregateCall,
+    pub(super) arguments: Range<usize>,
     /// The column that tells which rows count.
-    filter: Option<usize>,
-    method: Method,
+    pub(super) filter: Option<usize>,
+    pub(super) method: Method,
     /// Encodes the arguments, for the methods that store them.
-    values: RowCodec,
+    pub(super) values: RowCodec,
 }
 
 /// The state that a call keeps for each group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Method {
+pub(super) enum Method {
     /// Exact totals in the group's entry. With `DISTINCT`, the values are stored as well.
     Totals,
     /// The state of a fold in the group's entry. It cannot retract.
@@ -73,6 +73,16 @@ enum Method {
     },
     /// The values, all of which are read when their group changes.
     Recomputed,
+}
+
+/// What an erasure does to one call with some rows.
+#[derive(Clone)]
+pub(super) enum Edit {
+    Keep,
+    /// It takes the rows for which this is true.
+    Add(Vec<bool>),
+    /// The rows retract values that it has stored. A folded state becomes empty.
+    Remove,
 }
 
 /// The changes of one step, with a slot for each group that they touch.
@@ -204,6 +214,7 @@ impl Call {
     pub(super) fn apply(
         &self,
         grouped: &GroupedRows<'_>,
+        edit: Option<&Edit>,
         stored_states: &mut [&[u8]],
         new_states: &mut [Vec<u8>],
         space: &mut Space<'_>,
@@ -211,6 +222,15 @@ impl Call {
     ) -> Result<Box<dyn States>, StepError> {
         let arguments = &grouped.input.rows.columns()[self.arguments.clone()];
         let mut rows = self.counted(grouped.input, arguments);
+        let empties = self.method == Method::Folded && matches!(edit, Some(Edit::Remove));
+        match edit {
+            Some(Edit::Add(is_added)) => rows.retain(|(row, _)| is_added[*row as usize]),
+            Some(Edit::Remove) if !empties => {}
+            Some(Edit::Keep | Edit::Remove) => rows.clear(),
+            // Only an erasure retracts from such a call, which then goes on counting the row.
+            None if self.forgets() => rows.retain(|(_, weight)| 0 < *weight),
+            None => {}
+        }
 
         // Store the values if the method needs them. `rows` then holds Δdistinct.
         let stores_values = match self.method {
@@ -243,7 +263,7 @@ impl Call {
         // Folded: restore the states and add the new rows. A fold takes no weights, so a row is
         // repeated for each copy that counts.
         for (slot, bytes) in (0..).zip(stored_states).filter(|(_, bytes)| !bytes.is_empty()) {
-            states.merge(slot, bytes)?;
+            if empties { states.skip(bytes) } else { states.merge(slot, bytes) }?;
         }
         let copies = |weight: i64| self.copies(weight);
         context.spend_on_group(rows.iter().map(|(_, weight)| 8 * copies(*weight)).sum())?;

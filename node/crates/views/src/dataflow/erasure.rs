@@ -1,35 +1,40 @@
-//! Removes the rows with some keys from the state of a dataflow, in slices.
+//! Runs the [tasks](super::erasure_plan) of an erasure, in slices.
 //!
-//! Any [purges](super::purge) come first. Then the [sites](super::erasure_trace) take turns. Each
-//! slice reads some entries of one site, and a step without events retracts those that have an
-//! erased key. A site finds such rows by itself, so it ignores those among its input.
+//! Each slice reads some entries of one map, and a step without events passes on what has changed.
+//! A site finds the erased rows by itself, so it ignores those among its input.
 //!
 //! The removal is idempotent. Its cursor is therefore not stored, and a restart begins it again.
 
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use alluvium_core::lineage::KeyHash;
 use alluvium_core::meta::erasures::{Erasure, KeyColumns};
-use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
+use arrow::array::RecordBatch;
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::Schema;
 use arrow::error::ArrowError;
-use arrow::row::{RowConverter, SortField};
 
 use super::band::SPAN_BYTES;
-use super::changes::{Changes, canonical};
+use super::calls::Edit;
+use super::changes::Changes;
 use super::codec::RowCodec;
-use super::context::{Limits, StepError};
-use super::erasure_trace::{Obstacle, Places, Site};
+use super::context::{Context, Limits, StepError};
+use super::erasure_columns::Finder;
+use super::erasure_keys::{HashKey, Keys, retracted};
+use super::erasure_plan::{Action, ErasurePlan, Guard, Port, Task};
+use super::erasure_replay::Route;
+use super::erasure_restore::TALLY_PART;
+use super::erasure_trace::Obstacle;
+use super::erasure_values::null_columns;
+use super::expiry::Expiring;
 use super::graph::{Graph, NodeId, Operator};
 use super::group::Group;
-use super::join::Join;
+use super::join::{Join, Position};
 use super::lifetime::free;
 use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::Progress;
 use super::purge::Purge;
+use super::schedule::{SchedulePart, item_of};
 use super::state::{Copies, ENTRY_OVERHEAD, Space, StorageError, Stored, Writes};
 use super::step::{Purpose, step_with};
 
@@ -39,9 +44,6 @@ const SLICE_SHARE: usize = 16;
 /// Replaces the reasons for which rows are quarantined, because those can quote values.
 const ERASED_REASON: &str = "the reason was erased by a DELETE";
 
-/// Computes the hash of an encoded key.
-pub type HashKey = fn(&[u8]) -> KeyHash;
-
 /// A key and its value.
 pub(super) type Entry = (Vec<u8>, Vec<u8>);
 
@@ -49,74 +51,88 @@ pub(super) type Entry = (Vec<u8>, Vec<u8>);
 #[derive(Debug)]
 pub struct Eraser {
     sources: KeyColumns,
-    keys: BTreeSet<KeyHash>,
-    hash: HashKey,
-    purges: Vec<Purge>,
-    sites: Vec<Site>,
+    pub(super) keys: Keys,
+    pub(super) plan: ErasurePlan,
 }
 
 /// The place at which a removal goes on.
 #[derive(Clone, Debug, Default)]
 pub struct ErasureCursor {
-    /// The number of purges and sites that are finished.
+    /// The number of tasks that are finished.
     finished: usize,
     /// The key of the next entry.
     first: Vec<u8>,
-}
-
-impl ErasureCursor {
-    /// Moves to an entry of the same purge or site, or else to the next one.
-    fn move_to(&mut self, next: Option<Vec<u8>>) {
-        self.finished += usize::from(next.is_none());
-        self.first = next.unwrap_or_default();
-    }
+    /// If a join has begun to pair the entries from there, their number and its position.
+    pairing: Option<(usize, Position)>,
+    /// True once a task has given rows back.
+    is_restoring: bool,
 }
 
 /// What an erasure changes in one step.
-pub(super) struct Removal<'a> {
-    eraser: &'a Eraser,
-    found: Found<'a>,
+pub(super) struct Revision<'a> {
+    graph: &'a Graph,
+    pub eraser: &'a Eraser,
+    found: Found,
+    /// True if the rows of the step come again.
+    pub is_restoring: bool,
 }
 
-/// The retractions of a slice.
-enum Found<'a> {
+/// The changes that a slice has found.
+enum Found {
     Nothing,
-    /// Stored rows, which the site gets as its input.
-    Rows(&'a Site, Changes),
-    /// The rows of groups that have been removed, which are the output of their operator.
-    Groups(NodeId, Changes),
+    /// They pass a port.
+    At(Port, Changes),
+    /// They are the output of a node, and no outlet holds them.
+    Released(NodeId, Changes),
 }
 
-/// Returns the hash of each row of some columns.
-///
-/// # Errors
-/// Fails if a column has a type that cannot be stored.
-pub fn key_hashes(columns: &[ArrayRef], hash: HashKey) -> Result<Vec<KeyHash>, ArrowError> {
-    let fields = columns.iter().map(|column| SortField::new(column.data_type().clone()));
-    let columns = Vec::from_iter(columns.iter().map(canonical));
-    let rows = RowConverter::new(fields.collect())?.convert_columns(&columns)?;
-    Ok(rows.iter().map(|row| hash(row.data())).collect())
+/// One slice of a task.
+struct Slice<'a> {
+    graph: &'a Graph,
+    keys: &'a Keys,
+    stored: &'a dyn Stored,
+    progress: &'a mut Progress,
+    limits: &'a Limits,
+    entries: Vec<Entry>,
+    /// The key at which the next slice begins, unless the task is finished.
+    next: Option<Vec<u8>>,
+    /// The writes besides those of the step.
+    writes: Writes,
 }
 
 impl Eraser {
     /// Traces an erasure whose keys were hashed with `hash`.
     ///
     /// # Errors
-    /// Fails if [`Graph::check_erasing`] does.
+    /// Fails if [`Graph::plan_erasure`] does.
     pub fn new(graph: &Graph, erasure: &Erasure, hash: HashKey) -> Result<Eraser, Obstacle> {
-        let Places { purges, sites } = graph.places(&erasure.sources)?;
-        let sources = erasure.sources.clone();
-        Ok(Eraser { sources, keys: erasure.keys.clone(), hash, purges, sites })
+        let plan = graph.plan_erasure(&erasure.sources)?;
+        let keys = Keys { hashes: erasure.keys.clone(), hash };
+        Ok(Eraser { sources: erasure.sources.clone(), keys, plan })
     }
 
-    /// Returns true if the removal has passed all purges and sites.
+    /// Returns true if copies at different positions may arrive at different state.
+    #[must_use]
+    pub fn is_positional(&self) -> bool {
+        self.plan.is_positional
+    }
+
+    /// Returns the removal of the temporary state of [`Eraser::restore`].
+    #[must_use]
+    pub fn cleanup(&self) -> Eraser {
+        let tasks = self.plan.tasks.iter().filter(|task| matches!(task, Task::ClearTally(_)));
+        let plan = ErasurePlan { tasks: tasks.cloned().collect(), ..ErasurePlan::default() };
+        Eraser { sources: KeyColumns::new(), keys: self.keys.clone(), plan }
+    }
+
+    /// Returns true if the removal has passed all tasks.
     #[must_use]
     pub fn is_finished(&self, cursor: &ErasureCursor) -> bool {
-        cursor.finished == self.purges.len() + self.sites.len()
+        cursor.finished == self.plan.tasks.len()
     }
 
-    /// Does a slice of the deferred work, or else removes the erased rows among the next
-    /// `entries_max` entries. Returns the writes, which must be stored together with `progress`.
+    /// Does a slice of the deferred work, or else of a task, over the next `entries_max` entries.
+    /// Returns the writes, which must be stored together with `progress`.
     ///
     /// # Errors
     /// See [`StepError`]. `progress` and `cursor` must then be discarded.
@@ -129,77 +145,41 @@ impl Eraser {
         progress: &mut Progress,
         limits: &Limits,
     ) -> Result<Writes, StepError> {
-        let bytes_max = (limits.bytes_max / SLICE_SHARE).max(1);
-        let is_due = progress.deferred.is_empty();
-        if is_due && cursor.finished < self.purges.len() {
-            return self.purge(graph, cursor, entries_max, stored, progress, bytes_max);
-        }
-
-        let mut removed = Writes::default();
+        let mut writes = Writes::default();
         let mut found = Found::Nothing;
-        if is_due && let Some(site) = self.sites.get(cursor.finished - self.purges.len()) {
-            // Read the next entries, and keep those with an erased key.
-            let space = space_of(graph, site, stored);
-            let (entries, mut next) = read(&space, &cursor.first, entries_max, bytes_max)?;
-            let rows = decode(graph, site.node, site.input, &entries)?;
-            let is_erased = self.are_erased(&rows, &site.keys)?;
-            let erased = entries.into_iter().zip(&is_erased).filter(|(_, is_erased)| **is_erased);
-            let mut erased = Vec::from_iter(erased.map(|(entry, _)| entry));
-
-            // Retract them.
-            let operator = graph.nodes.get(site.node).map(|node| &node.operator);
-            found = if let Some(Operator::Group(group)) = operator {
-                let (spaces, count) = remove_groups(group, site.node, &erased, stored, bytes_max)?;
-                for space in spaces {
-                    space.finish(&mut removed, &mut progress.usage[site.node]);
-                }
-                next = erased.drain(count..).next().map(|(key, _)| key).or(next);
-                let (changes, quarantined) = group.retractions(&erased)?;
-                progress.quarantined -= quarantined;
-                Found::Groups(site.node, changes)
-            } else {
-                let rows = filter_record_batch(&rows, &BooleanArray::from(is_erased))?;
-                let weights = erased.iter().map(|(_, value)| -Copies::decode(value).count);
-                Found::Rows(site, Changes { rows, weights: weights.collect() })
+        if progress.deferred.is_empty()
+            && let Some(task) = self.plan.tasks.get(cursor.finished)
+        {
+            // Read the next entries, and act on them.
+            let space = space_of(graph, task, stored);
+            let (entries, next) = match &cursor.pairing {
+                Some((count, _)) => read(&space, &cursor.first, *count, usize::MAX)?,
+                None => read(&space, &cursor.first, entries_max, slice_bytes(limits))?,
             };
-            cursor.move_to(next);
+            let keys = &self.keys;
+            let mut slice = Slice { graph, keys, stored, progress, limits, entries, next, writes };
+            found = slice.run(task, cursor)?;
+            cursor.is_restoring |= matches!(task, Task::Restore(_));
+            cursor.finished += usize::from(slice.next.is_none());
+            cursor.first = slice.next.unwrap_or_default();
+            writes = slice.writes;
+            if matches!(found, Found::Nothing) {
+                return Ok(writes);
+            }
         }
 
+        // Pass the changes on.
         let sources = graph.nodes.iter().filter(|it| matches!(it.operator, Operator::Source(_)));
         let events = sources.map(|source| RecordBatch::new_empty(Arc::clone(&source.schema)));
-        let events = Vec::from_iter(events);
-        let removal = Removal { eraser: self, found };
-        let mut writes =
-            step_with(graph, &events, Purpose::Remove(&removal), stored, progress, limits)?.writes;
-        writes.deletes.append(&mut removed.deletes);
-        Ok(writes)
-    }
-
-    /// Does a slice of the purge at which the cursor stands.
-    fn purge(
-        &self,
-        graph: &Graph,
-        cursor: &mut ErasureCursor,
-        entries_max: usize,
-        stored: &dyn Stored,
-        progress: &mut Progress,
-        bytes_max: usize,
-    ) -> Result<Writes, StepError> {
-        let purge = &self.purges[cursor.finished];
-        let space = purge.space(graph, stored);
-        let (mut entries, next) = read(&space, &cursor.first, entries_max, bytes_max)?;
-        if !entries.is_empty() {
-            let mut hashes = key_hashes(&purge.keys_of(graph, &entries)?, self.hash)?.into_iter();
-            entries.retain(|_| hashes.next().is_some_and(|hash| self.keys.contains(&hash)));
-        }
-
-        let (writes, count) = purge.remove(graph, &entries, stored, progress, bytes_max)?;
-        cursor.move_to(entries.get(count).map(|(key, _)| key.clone()).or(next));
+        let revision = Revision { graph, eraser: self, found, is_restoring: cursor.is_restoring };
+        let mut stepped = revision.step(&Vec::from_iter(events), stored, progress, limits)?;
+        writes.puts.append(&mut stepped.puts);
+        writes.deletes.append(&mut stepped.deletes);
         Ok(writes)
     }
 
     /// Runs a step over events that the state has had before the removal, one batch for each
-    /// source. It applies those whose rows are missing, and moves no watermark.
+    /// source. It applies what is missing of them, and moves no watermark.
     ///
     /// # Errors
     /// See [`StepError`]. `progress` must then be discarded.
@@ -211,32 +191,144 @@ impl Eraser {
         progress: &mut Progress,
         limits: &Limits,
     ) -> Result<Writes, StepError> {
-        let events = self.erased_events(events)?;
-        Ok(step_with(graph, &events, Purpose::Restore, stored, progress, limits)?.writes)
+        let revision = Revision { graph, eraser: self, found: Found::Nothing, is_restoring: true };
+        revision.step(&self.erased_events(events)?, stored, progress, limits)
     }
 
-    /// Keeps the events whose rows the removal has taken, and those that an operator rereads.
+    /// Keeps the events of which the removal may have taken something.
     fn erased_events(&self, events: &[RecordBatch]) -> Result<Vec<RecordBatch>, ArrowError> {
-        let mut erased = Vec::with_capacity(events.len());
-        for (batch, source) in events.iter().zip(0..=u16::MAX) {
-            if self.sites.iter().any(|site| site.rereads == Some(usize::from(source))) {
-                erased.push(batch.clone());
-                continue;
+        let each = events.iter().zip(0..=u16::MAX);
+        let erased = each.map(|(batch, source)| match self.sources.get(&source) {
+            Some(_) if self.plan.rereads => Ok(batch.clone()),
+            Some(key) if !key.is_empty() => {
+                let copies = vec![key.iter().copied().map(usize::from).collect()];
+                let finder = Finder { copies, form: 0, is_total: true };
+                filter_record_batch(batch, &self.keys.find(&finder, batch.columns())?.into())
             }
-            let Some(keys) = self.sources.get(&source) else {
-                erased.push(batch.slice(0, 0));
-                continue;
-            };
-            let keys = Vec::from_iter(keys.iter().copied().map(usize::from));
-            let is_erased = BooleanArray::from(self.are_erased(batch, &keys)?);
-            erased.push(filter_record_batch(batch, &is_erased)?);
+            _ => Ok(batch.slice(0, 0)),
+        });
+        erased.collect()
+    }
+}
+
+impl Slice<'_> {
+    fn run(&mut self, task: &Task, cursor: &mut ErasureCursor) -> Result<Found, StepError> {
+        match task {
+            Task::Rebuild(route) | Task::Restore(route) => self.replay(route, cursor),
+            _ if self.entries.is_empty() => Ok(Found::Nothing),
+            Task::Purge(purge) => self.purge(purge),
+            Task::Site { node, input, action } => self.site(*node, *input, action),
+            Task::Outlet { outlet, part, action } => {
+                let outlet = &self.graph.expiry.outlets[*outlet];
+                let rows = outlet.rows.decode(self.entries.iter().map(|(key, _)| item_of(key)))?;
+                let changes = self.changes(action, rows)?;
+                Ok(match part {
+                    SchedulePart::Held => Found::At(Port::Output(outlet.node), changes),
+                    _ => Found::Released(outlet.node, changes),
+                })
+            }
+            Task::Values { node, call, finder } => self.values(*node, *call, finder),
+            Task::ClearTally(node) => {
+                let mut tally = space_of(self.graph, task, self.stored);
+                self.entries.drain(..).for_each(|(key, _)| tally.replace(key, Copies::default()));
+                self.finish(*node, vec![tally]);
+                Ok(Found::Nothing)
+            }
         }
-        Ok(erased)
     }
 
-    fn are_erased(&self, rows: &RecordBatch, keys: &[usize]) -> Result<Vec<bool>, ArrowError> {
-        let hashes = key_hashes(rows.project(keys)?.columns(), self.hash)?;
-        Ok(hashes.iter().map(|hash| self.keys.contains(hash)).collect())
+    fn purge(&mut self, purge: &Purge) -> Result<Found, StepError> {
+        self.retain(self.keys.find(&purge.finder, &purge.columns(self.graph, &self.entries)?)?);
+        let bytes_max = slice_bytes(self.limits);
+        let count;
+        (self.writes, count) =
+            purge.remove(self.graph, &self.entries, self.stored, self.progress, bytes_max)?;
+        self.truncate(count);
+        Ok(Found::Nothing)
+    }
+
+    fn site(&mut self, node: NodeId, input: usize, action: &Action) -> Result<Found, StepError> {
+        let rows = decode(self.graph, node, input, &self.entries)?;
+        let Some(Operator::Group(group)) = self.graph.nodes.get(node).map(|it| &it.operator) else {
+            return Ok(Found::At(Port::Input(node, input), self.changes(action, rows)?));
+        };
+
+        // A group does not know its rows, so it goes as a whole.
+        if let Action::Retract(finder) = action {
+            self.retain(self.keys.find(finder, rows.columns())?);
+        }
+        let bytes_max = slice_bytes(self.limits);
+        let (spaces, count) = remove_groups(group, node, &self.entries, self.stored, bytes_max)?;
+        self.finish(node, spaces);
+        self.truncate(count);
+        let (changes, quarantined) = group.retractions(&self.entries)?;
+        self.progress.quarantined -= quarantined;
+        Ok(Found::At(Port::Output(node), changes))
+    }
+
+    fn values(&mut self, node: NodeId, call: usize, finder: &Finder) -> Result<Found, StepError> {
+        let group = group_at(self.graph, node);
+        let input = &self.graph.nodes[self.graph.nodes[node].inputs[0]].schema;
+        let values = group.stored_values(call, input, &self.entries)?;
+        let erased = retracted(self.keys.select(finder, &values, true)?);
+        if erased.is_empty() {
+            return Ok(Found::Nothing);
+        }
+
+        let mut edits = vec![Edit::Keep; group.calls.len()];
+        edits[call] = Edit::Remove;
+        let spaces = (0..group.spaces()).map(|part| Space::new(self.stored, node as u16, part));
+        let mut spaces = Vec::from_iter(spaces);
+        let mut context = Context::new(self.limits);
+        let changes = group.edit(&erased, Some(&edits), &mut spaces, &mut context)?;
+        self.progress.quarantined += context.quarantined.values().sum::<i64>();
+        self.finish(node, spaces);
+        Ok(Found::At(Port::Output(node), changes))
+    }
+
+    fn replay(&mut self, route: &Route, cursor: &mut ErasureCursor) -> Result<Found, StepError> {
+        let mut position = cursor.pairing.take().map(|(_, position)| position);
+        let mut rows =
+            route.rows(self.graph, &self.entries, &mut position, self.stored, self.limits)?;
+        if let Some(position) = position {
+            cursor.pairing = Some((self.entries.len(), position));
+            self.truncate(0);
+        }
+
+        // An aggregate without keys has a row even for an empty input, so it must run.
+        if rows.is_empty() && matches!(self.graph.nodes[route.node].operator, Operator::Group(_)) {
+            let schema = rows.rows.schema();
+            rows = Changes::of(&schema, null_columns(&schema, 1), vec![0])?;
+        }
+        Ok(Found::At(Port::Input(route.node, route.input), rows))
+    }
+
+    /// Returns what an action does to the rows of the entries.
+    fn changes(&self, action: &Action, rows: RecordBatch) -> Result<Changes, ArrowError> {
+        let stored = counted(rows, &self.entries);
+        match action {
+            Action::Retract(finder) => self.keys.select(finder, &stored, true).map(retracted),
+            Action::Blank(values) => self.keys.blank(values, &stored),
+            Action::Clear => Ok(retracted(stored)),
+        }
+    }
+
+    fn retain(&mut self, is_kept: Vec<bool>) {
+        let mut is_kept = is_kept.into_iter();
+        self.entries.retain(|_| is_kept.next() == Some(true));
+    }
+
+    /// Leaves the entries after the first `count` to the next slice.
+    fn truncate(&mut self, count: usize) {
+        if let Some((key, _)) = self.entries.drain(count..).next() {
+            self.next = Some(key);
+        }
+    }
+
+    fn finish(&mut self, node: NodeId, spaces: Vec<Space<'_>>) {
+        for space in spaces {
+            space.finish(&mut self.writes, &mut self.progress.usage[node]);
+        }
     }
 }
 
@@ -262,40 +354,112 @@ pub fn finish_erasure(
     Ok(writes)
 }
 
-impl Removal<'_> {
-    /// Returns the changes that a node, or after the last the result, gets in place of `inputs`.
-    pub fn inputs(&self, node: NodeId, inputs: &[&Changes]) -> Result<Vec<Changes>, ArrowError> {
-        let mut inputs = Vec::from_iter(inputs.iter().copied().cloned());
-        for site in self.eraser.sites.iter().filter(|site| site.node == node) {
-            let input = &mut inputs[site.input];
-            let is_erased = self.eraser.are_erased(&input.rows, &site.keys)?;
-            let others = (0..input.len() as u32).filter(|row| !is_erased[*row as usize]);
-            *input = input.take(&Vec::from_iter(others))?;
+impl Revision<'_> {
+    fn step(
+        &self,
+        events: &[RecordBatch],
+        stored: &dyn Stored,
+        progress: &mut Progress,
+        limits: &Limits,
+    ) -> Result<Writes, StepError> {
+        // Rows that come again must not wait before their guard, or a restart takes them for new.
+        let mut limits = limits.clone();
+        let may_wait = self.graph.nodes.iter().any(|it| matches!(it.operator, Operator::Unnest(_)))
+            || self.eraser.plan.guards.values().any(|guard| matches!(guard, Guard::Missing));
+        if self.is_restoring && may_wait && progress.deferred.is_empty() {
+            limits.slice_bytes = usize::MAX;
         }
-        // Only the found rows change anything in their step, so their site has no other input.
-        if let Found::Rows(site, rows) = &self.found
-            && site.node == node
-        {
-            inputs[site.input] = rows.clone();
-        }
-        Ok(inputs)
+        Ok(step_with(self.graph, events, Purpose::Erase(self), stored, progress, &limits)?.writes)
     }
 
-    /// Returns the output of a node whose groups the slice has removed. It has no input then.
-    pub fn output(&self, node: NodeId) -> Option<Changes> {
+    /// Returns the changes that a node, or after the last the result, gets in place of `inputs`.
+    pub fn inputs(&self, node: NodeId, inputs: &[&Changes]) -> Result<Vec<Changes>, ArrowError> {
+        let revised = inputs.iter().enumerate().map(|(input, &changes)| {
+            let port = Port::Input(node, input);
+            match &self.found {
+                // Only the found rows change anything in their step, so there are no others.
+                Found::At(own, found) if *own == port => Ok(found.clone()),
+                _ if changes.is_empty() => Ok(changes.clone()),
+                _ if self.is_restoring => self.eraser.admit(port, changes.clone()),
+                _ => self.without_ignored(node, input, changes),
+            }
+        });
+        revised.collect()
+    }
+
+    /// Leaves out the changes that an operator makes by itself, or cannot follow.
+    fn without_ignored(
+        &self,
+        node: NodeId,
+        input: usize,
+        changes: &Changes,
+    ) -> Result<Changes, ArrowError> {
+        let action = self.eraser.plan.tasks.iter().find_map(|task| match task {
+            Task::Site { node: own, input: side, action } => {
+                ((*own, *side) == (node, input)).then_some(action)
+            }
+            _ => None,
+        });
+        match (self.graph.nodes.get(node).map(|it| &it.operator), action) {
+            (Some(_), Some(Action::Clear)) => changes.take(&[]),
+            (Some(_), Some(Action::Retract(finder))) => {
+                self.eraser.keys.select(finder, changes, false)
+            }
+            (Some(Operator::Window(window)), _) if window.forgets => {
+                let inserted = (0..).zip(&changes.weights).filter(|(_, weight)| 0 < **weight);
+                changes.take(&Vec::from_iter(inserted.map(|(row, _)| row)))
+            }
+            _ => Ok(changes.clone()),
+        }
+    }
+
+    /// Returns the output of a node that the slice has changed. The node has no input then.
+    pub fn output(
+        &self,
+        node: u16,
+        expiring: &mut Expiring<'_>,
+    ) -> Option<Result<Changes, ArrowError>> {
         match &self.found {
-            Found::Groups(own, rows) if *own == node => Some(rows.clone()),
-            Found::Nothing | Found::Rows(..) | Found::Groups(..) => None,
+            Found::At(port, rows) if *port == Port::Output(node.into()) => {
+                Some(expiring.hold(node, rows.clone()))
+            }
+            Found::Released(own, rows) if *own == usize::from(node) => Some(Ok(rows.clone())),
+            Found::Nothing | Found::At(..) | Found::Released(..) => None,
         }
     }
 }
 
-/// Returns the map with the rows or groups of a site.
-fn space_of<'a>(graph: &Graph, site: &Site, stored: &'a dyn Stored) -> Space<'a> {
-    if site.node == graph.nodes.len() {
-        return Space::new(stored, OUTPUT_NODE, ROWS_PART);
+/// Returns the map that a task reads.
+fn space_of<'a>(graph: &Graph, task: &Task, stored: &'a dyn Stored) -> Space<'a> {
+    let (node, part) = match task {
+        Task::Purge(purge) => return purge.space(graph, stored),
+        Task::Site { node, .. } if *node == graph.nodes.len() => (OUTPUT_NODE.into(), ROWS_PART),
+        Task::Site { node, input, .. } => (*node, *input as u16),
+        Task::Outlet { outlet, part, .. } => (graph.expiry.outlets[*outlet].node, *part as u16),
+        Task::Values { node, call, .. } => (*node, group_at(graph, *node).part_of(*call)),
+        Task::Rebuild(route) | Task::Restore(route) => (route.origin, route.part),
+        Task::ClearTally(node) => (*node, TALLY_PART),
+    };
+    Space::new(stored, node as u16, part)
+}
+
+fn group_at(graph: &Graph, node: NodeId) -> &Group {
+    let Operator::Group(group) = &graph.nodes[node].operator else {
+        unreachable!("only a group has aggregates")
+    };
+    group
+}
+
+fn slice_bytes(limits: &Limits) -> usize {
+    (limits.bytes_max / SLICE_SHARE).max(1)
+}
+
+/// Gives the row of each entry the weight of its copies.
+pub(super) fn counted(rows: RecordBatch, entries: &[Entry]) -> Changes {
+    Changes {
+        rows,
+        weights: entries.iter().map(|(_, value)| Copies::decode(value).count).collect(),
     }
-    Space::new(stored, site.node as u16, site.input as u16)
 }
 
 /// Returns the entries from `first` on, at least one, and the key of the entry after them.

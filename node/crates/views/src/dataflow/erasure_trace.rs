@@ -1,366 +1,248 @@
-//! Decides whether the state of a graph can follow a `DELETE`, and where its erased rows are.
+//! Plans an erasure by following the columns of its key from the sources to the result.
 //!
-//! The events may be gone, so the rows must be found in the state, by the columns of a *key*. Those
-//! are traced from the sources as plain copies. A *site* is an input of an operator, or the result,
-//! that looks for the erased keys in its own state. There are two reasons for one:
+//! The events may be gone, so their rows must be found in the state. This module follows the key
+//! through the operators without state, and [`super::erasure_sites`] through the others. State that
+//! has nothing of the key stays. State that reveals it, but cannot find it, is an [`Obstacle`].
 //!
-//! - It is the first to store the rows. It retracts them, and the operators after it follow.
-//! - It was planned for an input without retractions, and has forgotten rows. It can still drop
-//!   whole groups or partitions, if the key is part of theirs.
-//!
-//! A deduplication of events by other columns has forgotten rows too. It keeps only one row of each
-//! partition, so a row that comes again changes nothing. It therefore *rereads* all events that
-//! remain, and the best of those takes the place of an erased row.
-//!
-//! Where a horizon acts, rows are [purged](super::purge_trace) instead, and none is retracted.
-//!
-//! After a union, the rows of all inputs look alike. The other sources must then lose their rows
-//! with the keys too, and get back those of the events that remain: see [`Graph::united_with`].
-//!
-//! A source without the key may go on counting the deleted events: see [`Graph::check_counting`].
+//! Where a horizon acts, each copy has freed other rows, so the effect of a retraction depends on
+//! its position. The first attempt therefore only [purges](super::purge) there. If other rows
+//! depend on the erased ones, the second retracts what is still open, and one copy erases for all.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_core::meta::erasures::KeyColumns;
-use arrow::datatypes::DataType;
 
-use super::graph::{Graph, Node, NodeId, Operator};
-use super::join::{Join, UnpairedRows};
-use super::purge::Purge;
-use super::purge_trace::{purge_outlet, purged_nodes, trace_purged};
-use super::window::{Bound, Window};
+use super::erasure_columns::{Flow, Trace, Value};
+use super::erasure_plan::{ErasureEffect, ErasurePlan, Guard, Port, Task};
+use super::erasure_replay::routes;
+use super::graph::{Graph, NodeId, Operator};
+use crate::fold::is_measurement;
 
 /// The reason for which a view cannot follow a `DELETE`. It completes "the view …".
 pub type Obstacle = &'static str;
 
-pub(super) const LOSES_KEY: Obstacle = "stores rows or groups without the plain columns of the \
-                                        condition, so it cannot find those of the deleted events";
-const MIXES_ROWS: Obstacle = "mixes the rows of the stream with others, so it cannot tell which \
-                              are those of the deleted events";
-const HAS_FORGOTTEN: Obstacle = "keeps only the best rows or values, of groups that the columns of \
-                                 the condition do not determine, so it cannot replace deleted ones";
-pub(super) const HAS_NESTED_KEY: Obstacle =
-    "joins on a range and on an array or struct, so it cannot list rows";
-const KEEPS_VALUES: Obstacle = "may have deleted values in its state, and can find them only by a \
-                                condition with = or IN on columns that it stores or groups by";
+pub(super) const KEEPS_VALUES: Obstacle = "may have deleted values in its state, and can find them \
+                                           only by a condition with = or IN on columns that it \
+                                           stores together, as they are or in another spelling";
+const MIXES_ROWS: Obstacle = "mixes the rows of the stream with others that it cannot compute \
+                              again, so it cannot tell which are those of the deleted events";
 
-/// A place at which erased rows are found.
-#[derive(Clone, Debug)]
-pub(super) struct Site {
-    /// The operator, or for the result the number of nodes.
-    pub node: NodeId,
-    pub input: usize,
-    /// The columns of that input which have the key.
-    pub keys: Vec<usize>,
-    /// The source whose events it rereads.
-    pub rereads: Option<usize>,
-}
-
-/// All state in which erased rows are looked for, in the order of the nodes.
-#[derive(Debug, Default)]
-pub(super) struct Places {
-    pub purges: Vec<Purge>,
-    pub sites: Vec<Site>,
-}
-
-/// What an erasure does to the output of a node.
-#[derive(Clone)]
-pub(super) struct Trace {
-    /// Columns in which no row may keep an erased key.
-    pub keys: Option<Vec<usize>>,
-    /// True if the node retracts all erased rows. Otherwise a later site must find them by `keys`.
-    is_retracted: bool,
-}
-
-/// What a column may tell about a deleted event.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Taint {
-    /// A number, time or truth value, or nothing of the event.
-    Measurement,
-    /// Any other value, which may be a name.
-    Text,
-    /// It is computed from a column of the condition.
-    Condition,
-}
-
-impl Trace {
-    /// Moves the key to the columns that `place` returns.
-    pub fn moved(&self, place: impl Fn(usize) -> Option<usize>) -> Trace {
-        let keys = self.keys.as_ref().and_then(|keys| keys.iter().map(|key| place(*key)).collect());
-        Trace { keys, is_retracted: self.is_retracted }
-    }
-
-    /// Keeps the key if it lies in the first `width` columns.
-    pub fn within(&self, width: usize) -> Trace {
-        self.moved(|key| (key < width).then_some(key))
-    }
-
-    fn site(&self, node: NodeId, input: usize) -> Result<Site, Obstacle> {
-        let obstacle = if self.is_retracted { HAS_FORGOTTEN } else { LOSES_KEY };
-        Ok(Site { node, input, keys: self.keys.clone().ok_or(obstacle)?, rereads: None })
-    }
+/// One attempt to plan an erasure.
+pub(super) struct Tracer<'a> {
+    pub graph: &'a Graph,
+    /// For each node, whether a lifetime or an outlet acts on it, or on a node after it.
+    pub is_bounded: Vec<bool>,
+    /// True if such nodes retract what they can.
+    pub retracts: bool,
+    pub plan: ErasurePlan,
+    /// The tasks that follow those of all nodes.
+    pub last_tasks: Vec<Task>,
 }
 
 impl Graph {
-    /// Checks that the rows with some keys can be removed from all state after these sources.
-    /// Returns true if an operator must then reread the events that remain.
+    /// Plans the removal of some keys from all state after these sources. A source without columns
+    /// is only read again.
     ///
     /// # Errors
-    /// Returns why they cannot.
-    pub fn check_erasing(&self, sources: &KeyColumns) -> Result<bool, Obstacle> {
-        Ok(self.places(sources)?.sites.iter().any(|site| site.rereads.is_some()))
+    /// Returns why the keys cannot be removed.
+    pub fn plan_erasure(&self, sources: &KeyColumns) -> Result<ErasurePlan, Obstacle> {
+        let parts = sources.values().map(Vec::len).max().unwrap_or(0);
+        let seeds = BTreeMap::from_iter(sources.iter().map(|(source, columns)| {
+            let key = |part| Value::Key { part, form: 0, is_total: true };
+            let values = (0..columns.len()).map(|part| (usize::from(columns[part]), key(part)));
+            (usize::from(*source), values.collect())
+        }));
+        let is_apart =
+            |plan: &ErasurePlan| plan.effects.iter().all(|it| *it == ErasureEffect::Rows);
+        match Tracer::new(self, false).run(&seeds, parts) {
+            Ok(plan) if !self.has_horizon() || !plan.has_tasks() || is_apart(&plan) => Ok(plan),
+            _ => {
+                let plan = Tracer::new(self, true).run(&seeds, parts)?;
+                Ok(ErasurePlan { is_positional: true, ..plan })
+            }
+        }
     }
 
-    /// Returns the other sources whose events a union mixes with those of `sources`, before any are
-    /// stored. There are none if old events cannot be applied again.
+    /// Checks that no state reveals the columns `condition` of a source, whose rows are to stay.
+    ///
+    /// # Errors
+    /// Returns why they may not stay.
+    pub fn check_counting(&self, source: usize, condition: &[usize]) -> Result<(), Obstacle> {
+        let values = condition.iter().map(|column| (*column, Value::Computed)).collect();
+        Tracer::new(self, false).run(&BTreeMap::from([(source, values)]), 0).map(drop)
+    }
+
+    /// Returns the other sources whose rows a union mixes with those of `sources`, before an
+    /// operator could retract them.
     #[must_use]
     pub fn united_with(&self, sources: &KeyColumns) -> BTreeSet<u16> {
+        let is_bounded = bounded_nodes(self);
+        let has_erased = |own: &&BTreeSet<u16>| own.iter().any(|it| sources.contains_key(it));
         let mut united = BTreeSet::new();
-        if self.has_horizon() || self.nodes.iter().any(|node| node.operator.is_temporal_join()) {
-            return united;
-        }
-
-        // Find the sources whose events reach each node without being stored.
         let mut reaching: Vec<BTreeSet<u16>> = Vec::with_capacity(self.nodes.len());
-        for node in &self.nodes {
-            let own: BTreeSet<u16> = match &node.operator {
-                Operator::Source(source) => BTreeSet::from([*source as u16]),
-                _ if node.has_state() => BTreeSet::new(),
-                _ => node.inputs.iter().flat_map(|input| &reaching[*input]).copied().collect(),
-            };
-            if own.iter().any(|source| sources.contains_key(source)) {
-                united.extend(own.iter().copied().filter(|source| !sources.contains_key(source)));
+        for (id, node) in self.nodes.iter().enumerate() {
+            let inputs = || node.inputs.iter().map(|input| &reaching[*input]);
+            if matches!(node.operator, Operator::Union) && inputs().any(|it| has_erased(&it)) {
+                united.extend(inputs().filter(|it| !has_erased(it)).flatten());
             }
+            let own = match &node.operator {
+                Operator::Source(source) => BTreeSet::from([*source as u16]),
+                Operator::TemporalJoin(_) | Operator::Timer(_) => reaching[node.inputs[0]].clone(),
+                Operator::Upsert(_) => BTreeSet::new(),
+                _ if node.has_state() && !is_bounded[id] => BTreeSet::new(),
+                _ => inputs().flatten().copied().collect(),
+            };
             reaching.push(own);
         }
         united
     }
 
-    /// Traces the keys from these sources to the result.
-    pub(super) fn places(&self, sources: &KeyColumns) -> Result<Places, Obstacle> {
-        let is_purged = purged_nodes(self);
-        let mut places = Places::default();
-        let mut traces: Vec<Option<Trace>> = Vec::with_capacity(self.nodes.len());
-        for (id, node) in self.nodes.iter().enumerate() {
+    /// Returns false if an old event may no longer meet the row of a table that it met at first.
+    #[must_use]
+    pub fn can_reread(&self) -> bool {
+        !self.nodes.iter().any(|node| node.operator.is_temporal_join())
+    }
+}
+
+impl<'a> Tracer<'a> {
+    fn new(graph: &'a Graph, retracts: bool) -> Tracer<'a> {
+        let is_bounded = bounded_nodes(graph);
+        Tracer { graph, is_bounded, retracts, plan: ErasurePlan::default(), last_tasks: Vec::new() }
+    }
+
+    /// `seeds` has the columns of each source that have something of the key.
+    fn run(
+        mut self,
+        seeds: &BTreeMap<usize, BTreeMap<usize, Value>>,
+        parts: usize,
+    ) -> Result<ErasurePlan, Obstacle> {
+        let mut traces: Vec<Option<Trace>> = Vec::with_capacity(self.graph.nodes.len());
+        for (id, node) in self.graph.nodes.iter().enumerate() {
             let inputs = Vec::from_iter(node.inputs.iter().map(|input| traces[*input].clone()));
-            let stores_rows = node.has_state() && !node.operator.is_temporal_join();
-            let trace = if let Operator::Source(source) = &node.operator {
-                let keys = sources.get(&(*source as u16));
-                let keys = keys.map(|keys| Vec::from_iter(keys.iter().copied().map(usize::from)));
-                keys.map(|keys| Trace { keys: Some(keys), is_retracted: false })
-            } else if is_purged[id] && stores_rows && inputs.iter().any(Option::is_some) {
-                Some(trace_purged(self, id, &inputs, &mut places.purges)?)
-            } else {
-                trace_through(self, id, &inputs, &mut places.sites)?
+            let trace = match &node.operator {
+                Operator::Source(source) => seeds.get(source).map(|seed| {
+                    let value = |column| seed.get(&column).copied().unwrap_or(Value::Other);
+                    let columns = (0..node.schema.fields().len()).map(value).collect();
+                    Trace { columns, parts, flow: Flow::Events, is_shared: false }
+                }),
+                _ => self.through(id, &inputs)?,
             };
-            if let Some(trace) = &trace {
-                purge_outlet(self, id, trace, &mut places.purges)?;
-            }
-            traces.push(trace);
+            traces.push(trace.map(|trace| self.outlet(id, trace)).transpose()?.flatten());
         }
-        if let Some(result) = traces.pop().flatten().filter(|result| !result.is_retracted) {
-            places.sites.push(result.site(self.nodes.len(), 0)?);
+        if let Some(result) = traces.pop().flatten().filter(|it| it.flow != Flow::Retracted) {
+            let node = self.graph.nodes.len();
+            let action = self.action(Port::Input(node, 0), &result)?;
+            self.plan.tasks.extend(action.map(|action| Task::Site { node, input: 0, action }));
         }
-        Ok(places)
+
+        // Rows are restored only once nothing more is removed.
+        self.last_tasks.sort_by_key(|task| matches!(task, Task::Restore(_)));
+        self.plan.tasks.append(&mut self.last_tasks);
+        Ok(self.plan)
     }
 
-    /// Checks that a source may go on counting deleted events: its rows reach the result only
-    /// through aggregates, and no state has the columns `condition` or a text among the values of
-    /// an aggregate.
-    ///
-    /// # Errors
-    /// Returns why it may not.
-    pub fn check_counting(&self, source: usize, condition: &[usize]) -> Result<(), Obstacle> {
-        // A node has taints for as long as its rows stand for single events of the source.
-        let mut taints: Vec<Option<Vec<Taint>>> = Vec::with_capacity(self.nodes.len());
-        for (id, node) in self.nodes.iter().enumerate() {
-            let inputs = node.inputs.iter().filter_map(|input| taints[*input].as_deref());
-            let inputs = Vec::from_iter(inputs);
-            let own = match &node.operator {
-                Operator::Source(index) if *index == source => Some(taints_of(node, |column| {
-                    if condition.contains(&column) { Taint::Condition } else { Taint::Text }
-                })),
-                _ if inputs.is_empty() => None,
-                _ => taints_through(node, &inputs)?,
-            };
-            let has_outlet = self.expiry.outlets.iter().any(|outlet| outlet.node == id);
-            if has_outlet && own.as_ref().is_some_and(|it| it.contains(&Taint::Condition)) {
-                return Err(KEEPS_VALUES);
+    /// Returns the trace of an operator's output, and adds its tasks.
+    fn through(&mut self, id: NodeId, inputs: &[Option<Trace>]) -> Result<Option<Trace>, Obstacle> {
+        let Some(input) = inputs.iter().flatten().next() else { return Ok(None) };
+        let node = &self.graph.nodes[id];
+        let fields = node.schema.fields();
+        Ok(Some(match &node.operator {
+            Operator::Filter(_) | Operator::Gate(_) => input.clone(),
+            Operator::Project(columns) => {
+                input.with(columns.iter().zip(fields).map(|(it, field)| {
+                    input.value_of(&**it, is_measurement(field.data_type()), &mut self.plan.forms)
+                }))
             }
-            taints.push(own);
-        }
-        match taints.pop().flatten() {
-            Some(result) if result.contains(&Taint::Condition) => Err(KEEPS_VALUES),
-            Some(_) => Err(LOSES_KEY),
-            None => Ok(()),
-        }
+            Operator::Unnest(unnest) => {
+                input.with(unnest.columns.iter().map(|(column, is_item)| {
+                    let value = input.columns[*column];
+                    if *is_item { value.obscured() } else { value }
+                }))
+            }
+            // A temporal join stores no event.
+            Operator::TemporalJoin(join) => input.with((0..fields.len()).map(|column| {
+                join.event_column(column, fields.len()).map_or(Value::Other, |it| input.columns[it])
+            })),
+            Operator::Union => self.union(id, inputs)?,
+            Operator::Join(join) => return self.join(id, join, inputs),
+            Operator::Group(group) => return self.group(id, group, input),
+            Operator::Window(window) => return self.window(id, window, input),
+            Operator::Timer(_) => return self.timer(id, input),
+            _ => return Err(KEEPS_VALUES),
+        }))
     }
-}
 
-/// Returns the trace of an operator's output, and adds its sites.
-fn trace_through(
-    graph: &Graph,
-    id: NodeId,
-    inputs: &[Option<Trace>],
-    sites: &mut Vec<Site>,
-) -> Result<Option<Trace>, Obstacle> {
-    let Some(input) = inputs.iter().flatten().next() else { return Ok(None) };
-    let node = &graph.nodes[id];
-    let width = node.schema.fields().len();
-    Ok(Some(match &node.operator {
-        // A temporal join stores no event, and its rows begin with the columns of theirs.
-        Operator::Filter(_) | Operator::Gate(_) | Operator::TemporalJoin(_) => input.clone(),
-        Operator::Project(columns) => {
-            input.moved(|key| columns.iter().position(|it| it.is_trivial() && it.reads(key)))
+    /// After a union, the rows of all inputs look alike. All lose their rows with the key, and get
+    /// back those that can be computed again.
+    fn union(&mut self, id: NodeId, inputs: &[Option<Trace>]) -> Result<Trace, Obstacle> {
+        let traced = Vec::from_iter(inputs.iter().flatten());
+        let first = traced[0];
+        let is_alike = |column: usize| {
+            let is_first = |it: &Trace| it.columns[column] == first.columns[column];
+            inputs.iter().all(|input| input.as_ref().is_some_and(is_first))
+        };
+        let columns = 0..first.columns.len();
+        if traced.iter().all(|it| it.flow == Flow::Retracted) {
+            let value =
+                |column| if is_alike(column) { first.columns[column] } else { Value::Other };
+            return Ok(first.with(columns.map(value)));
         }
-        Operator::Unnest(unnest) => {
-            input.moved(|key| unnest.columns.iter().position(|column| *column == (key, false)))
-        }
-        Operator::Union => union_of(input, inputs)?,
-        Operator::Join(join) => trace_join(id, join, inputs, sites)?,
-        Operator::Group(group) => {
-            let output = input.within(group.key_count());
-            if !input.is_retracted || group.forgets() {
-                sites.push(output.site(id, 0)?);
-            }
-            Trace { is_retracted: true, ..output }
-        }
-        Operator::Window(window) => {
-            let is_partition = |key: &usize| window.partition.keys.iter().any(|it| it.0 == *key);
-            if window.forgets && input.keys.iter().flatten().any(|key| !is_partition(key)) {
-                let source = deduplicated_source(graph, node, window).ok_or(HAS_FORGOTTEN)?;
-                sites.push(Site { rereads: Some(source), ..input.site(id, 0)? });
-            } else if !input.is_retracted || window.forgets {
-                sites.push(input.site(id, 0)?);
-            }
-            Trace { is_retracted: true, ..input.within(width - window.functions.count()) }
-        }
-        // A timer stores only the rows that the time has yet to pass.
-        Operator::Timer(_) => {
-            if !input.is_retracted {
-                sites.push(input.site(id, 0)?);
-            }
-            input.within(width - 1)
-        }
-        Operator::Source(_) | Operator::Constant(_) | Operator::Upsert(_) => return Err(LOSES_KEY),
-    }))
-}
+        let mut output = first.with(columns.clone().map(|column| united_value(&traced, column)));
+        let is_key = |column| matches!(output.columns[column], Value::Key { .. });
+        let mixes = columns.into_iter().any(|column| is_key(column) && !is_alike(column));
 
-/// Returns the source of a window that shows one row of each partition, if no other state depends
-/// on that source except through the window.
-fn deduplicated_source(graph: &Graph, node: &Node, window: &Window) -> Option<usize> {
-    if window.bound != (Bound::Rows { start: 0, end: 1 }) {
-        return None;
+        // Unless all inputs have events, those are filtered here when they come again.
+        if traced.iter().any(|it| it.flow != Flow::Events) {
+            if mixes || traced.iter().any(|it| it.is_shared != first.is_shared) {
+                return Err(MIXES_ROWS);
+            }
+            for (input, trace) in inputs.iter().enumerate() {
+                let Some(trace) = trace else { continue };
+                let guard = trace.finder().map_or(Guard::Nothing, Guard::Erased);
+                self.guard(Port::Input(id, input), trace, guard);
+            }
+            output.flow = Flow::Stored;
+        } else if mixes {
+            self.plan.rereads = true;
+            self.plan.effects.insert(ErasureEffect::United);
+            for input in (0..inputs.len()).filter(|input| inputs[*input].is_none()) {
+                let routes = routes(self.graph, id, input).ok_or(MIXES_ROWS)?;
+                self.last_tasks.extend(routes.into_iter().map(Task::Restore));
+            }
+        }
+        Ok(output)
     }
-    let mut id = node.inputs[0];
-    loop {
-        if graph.nodes.iter().filter(|it| it.inputs.contains(&id)).count() != 1 {
-            return None;
-        }
-        let node = &graph.nodes[id];
-        match &node.operator {
-            Operator::Source(source) => return Some(*source),
-            Operator::Filter(_) | Operator::Project(_) | Operator::Unnest(_) => id = node.inputs[0],
-            _ => return None,
+
+    /// Sets the guard of a place, if events reach it before they are stored.
+    pub fn guard(&mut self, port: Port, trace: &Trace, guard: Guard) {
+        if trace.flow == Flow::Events {
+            self.plan.guards.insert(port, guard);
         }
     }
 }
 
-/// A key identifies the erased rows of a union only if it does so in every input.
-fn union_of(first: &Trace, inputs: &[Option<Trace>]) -> Result<Trace, Obstacle> {
-    let is_retracted = inputs.iter().flatten().all(|input| input.is_retracted);
-    let has_key = |input: &Option<Trace>| input.as_ref().is_some_and(|it| it.keys == first.keys);
-    let keys = first.keys.clone().filter(|_| inputs.iter().all(has_key));
-    if keys.is_none() && !is_retracted {
-        return Err(MIXES_ROWS);
-    }
-    Ok(Trace { keys, is_retracted })
-}
-
-fn trace_join(
-    id: NodeId,
-    join: &Join,
-    inputs: &[Option<Trace>],
-    sites: &mut Vec<Site>,
-) -> Result<Trace, Obstacle> {
-    let mut outputs = Vec::new();
-    for (side, (trace, input)) in inputs.iter().zip(&join.inputs).enumerate() {
-        let Some(trace) = trace else { continue };
-        let mut is_retracted = true;
-        if !trace.is_retracted {
-            // A row with a null in its join key or span is not stored, but may be shown unpaired.
-            // An erased key has no null.
-            let site = trace.site(id, side)?;
-            if join.bands.is_some() && !input.has_plain_key() {
-                return Err(HAS_NESTED_KEY);
-            }
-            let is_stored = join.bands.is_none()
-                && input.key_columns().iter().all(|column| site.keys.contains(column));
-            is_retracted =
-                is_stored || matches!(input.unpaired, UnpairedRows::Never | UnpairedRows::Matched);
-            sites.push(site);
-        }
-        let is_shown = join.shows_pairs || input.unpaired != UnpairedRows::Never;
-        let first = if join.shows_pairs { side * join.inputs[0].width } else { 0 };
-        let shown = trace.moved(|key| (is_shown && key < input.width).then_some(first + key));
-        outputs.push(Trace { is_retracted, ..shown });
-    }
-
-    // If both inputs lose rows, no one key identifies the pairs that go.
-    match outputs.as_slice() {
-        [output] => Ok(output.clone()),
-        both if both.iter().all(|it| it.is_retracted) => {
-            Ok(Trace { keys: None, is_retracted: true })
-        }
-        _ => Err(MIXES_ROWS),
-    }
-}
-
-/// Returns the taints of an operator's output, or `None` if it is an aggregate.
-fn taints_through(node: &Node, inputs: &[&[Taint]]) -> Result<Option<Vec<Taint>>, Obstacle> {
-    let worst = |taints: &[Taint]| taints.iter().copied().max().unwrap_or(Taint::Measurement);
-    let input = inputs[0];
-    Ok(Some(match &node.operator {
-        Operator::Filter(_) | Operator::Gate(_) => input.to_vec(),
-        Operator::Project(columns) => taints_of(node, |column| {
-            let read = (0..input.len()).filter(|it| columns[column].reads(*it));
-            read.map(|it| input[it]).max().unwrap_or(Taint::Measurement)
-        }),
-        Operator::Group(group) => {
-            let keeps_text = group.kept_arguments().any(|it| input[it] != Taint::Measurement);
-            if keeps_text || worst(&input[..group.key_count()]) == Taint::Condition {
-                return Err(KEEPS_VALUES);
-            }
-            return Ok(None);
-        }
-        // The row that an erased key has found may have a name.
-        Operator::TemporalJoin(join) => {
-            let is_found_by_key = join.key_columns().any(|it| input[it] == Taint::Condition);
-            let of_table = if is_found_by_key { Taint::Text } else { Taint::Measurement };
-            let width = node.schema.fields().len();
-            taints_of(node, |column| {
-                join.event_column(column, width).map_or(of_table, |column| input[column])
-            })
-        }
-        // Any column of another operator may come from any column of its inputs.
-        _ => {
-            let taint = worst(&inputs.concat());
-            if taint == Taint::Condition && node.has_state() {
-                return Err(KEEPS_VALUES);
-            }
-            taints_of(node, |_| taint)
-        }
-    }))
-}
-
-/// Returns the taint of each column of a node, given that of what it is computed from.
-fn taints_of(node: &Node, origin: impl Fn(usize) -> Taint) -> Vec<Taint> {
-    let is_measurement =
-        |it: &DataType| it.is_numeric() || it.is_temporal() || *it == DataType::Boolean;
-    let fields = node.schema.fields().iter().enumerate();
-    let taints = fields.map(|(column, field)| match origin(column) {
-        Taint::Text if is_measurement(field.data_type()) => Taint::Measurement,
-        taint => taint,
+/// Returns what a column of a union has of the key.
+fn united_value(inputs: &[&Trace], column: usize) -> Value {
+    let values = inputs.iter().filter(|it| it.reveals()).map(|it| it.columns[column]);
+    let united = values.reduce(|one, other| match (one.reveals(), other.reveals()) {
+        _ if one == other => one,
+        (true, true) if one.in_some_rows() != other.in_some_rows() => Value::Computed,
+        (true, _) => one.in_some_rows(),
+        (false, true) => other.in_some_rows(),
+        (false, false) => Value::Other,
     });
-    taints.collect()
+    united.unwrap_or(Value::Other)
+}
+
+/// See [`Tracer::is_bounded`].
+fn bounded_nodes(graph: &Graph) -> Vec<bool> {
+    let mut is_bounded = vec![false; graph.nodes.len()];
+    graph.expiry.lifetimes.iter().for_each(|lifetime| is_bounded[lifetime.node] = true);
+    graph.expiry.outlets.iter().for_each(|outlet| is_bounded[outlet.node] = true);
+    for (id, node) in graph.nodes.iter().enumerate().rev() {
+        if is_bounded[id] {
+            node.inputs.iter().for_each(|input| is_bounded[*input] = true);
+        }
+    }
+    is_bounded
 }

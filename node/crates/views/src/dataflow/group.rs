@@ -22,7 +22,7 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
-use super::calls::{Call, GroupedRows};
+use super::calls::{Call, Edit, GroupedRows};
 use super::changes::{Changes, conform, take_all};
 use super::codec::{KeyCodec, RowCodec, ascending};
 use super::context::{Context, StepError, bisect};
@@ -34,7 +34,7 @@ use crate::fingerprint::list;
 #[derive(Debug)]
 pub struct Group {
     keys: KeyCodec,
-    calls: Vec<Call>,
+    pub(super) calls: Vec<Call>,
     /// The keys, followed by the results of the calls.
     output: RowCodec,
 }
@@ -124,6 +124,17 @@ impl Group {
         spaces: &mut [Space<'_>],
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
+        self.edit(input, None, spaces, context)
+    }
+
+    /// Like [`Group::apply`]. With an edit for each call, the groups keep their numbers of rows.
+    pub(super) fn edit(
+        &self,
+        input: &Changes,
+        edits: Option<&[Edit]>,
+        spaces: &mut [Space<'_>],
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
         // Give each group that the changes touch a slot. The vectors below are indexed by slot.
         let encoded = self.keys.encode(&input.rows)?;
         let grouped = GroupedRows::new(input, &encoded, self.keys.keys.is_empty());
@@ -145,7 +156,7 @@ impl Group {
         }
 
         // Count the rows of each group, to know when its last one is retracted.
-        for (slot, weight) in grouped.slots.iter().zip(&input.weights) {
+        for (slot, weight) in grouped.slots.iter().zip(&input.weights).filter(|_| edits.is_none()) {
             counts[*slot as usize] += weight;
         }
 
@@ -153,9 +164,10 @@ impl Group {
         // `stored_states`, and appends the updated one to `new_states`.
         let mut new_states = vec![Vec::new(); entries.len()];
         let mut results = Vec::with_capacity(self.calls.len());
-        for (call, space) in self.calls.iter().zip(call_spaces) {
+        for (index, (call, space)) in self.calls.iter().zip(call_spaces).enumerate() {
+            let edit = edits.map(|edits| &edits[index]);
             let states =
-                call.apply(&grouped, &mut stored_states, &mut new_states, space, context)?;
+                call.apply(&grouped, edit, &mut stored_states, &mut new_states, space, context)?;
             results.push(states);
         }
 
@@ -234,6 +246,11 @@ fn encode(count: i64, report: &Report, states: &[u8]) -> Vec<u8> {
         Report::Quarantined(reason) => (2, reason.as_bytes()),
     };
     [&count.to_le_bytes()[..], &[kind], &(bytes.len() as u32).to_le_bytes(), bytes, states].concat()
+}
+
+/// Returns the inline states of a group's entry.
+pub(super) fn inline_states(entry: &[u8]) -> Option<&[u8]> {
+    decode(entry).map(|(_, _, states)| states)
 }
 
 /// Splits a group's entry into its row count, its report and the inline states.

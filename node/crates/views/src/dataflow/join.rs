@@ -100,8 +100,8 @@ pub struct Join {
 }
 
 /// The place at which the deferred changes of an input go on.
-#[derive(Default)]
-struct Position {
+#[derive(Clone, Debug, Default)]
+pub(super) struct Position {
     /// The number of deferred rows that are being matched.
     rows: usize,
     /// The key of the first candidate that is not finished.
@@ -249,6 +249,24 @@ impl Join {
         }
         deferred.set_position(next.map(|position| position.encode()))?;
         Ok(concat(schema, parts)?)
+    }
+
+    /// Returns a slice of the pairs of some left rows, and stores nothing. `position` is `None`
+    /// before the first slice and after the last.
+    pub(super) fn pairs_of(
+        &self,
+        schema: &SchemaRef,
+        left: &Changes,
+        right: &Space<'_>,
+        position: &mut Option<Position>,
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        let first = position.take().unwrap_or_default();
+        let changed = self.changed_rows(0, left)?;
+        let candidates = read(&changed, right, &first, context)?;
+        let mut matches = self.matches(0, &changed, candidates, first.pairs, context)?;
+        *position = first.after(&mut matches);
+        Ok(concat(schema, matches.pairs)?)
     }
 
     /// Sorts the changes of an input by key, and finds those that can match.

@@ -32,8 +32,8 @@
 //! 6. `key_widths` finds state that older releases have falsified.
 //! 7. `watermark` lets late events expire, and `expiry` (with `lifetime`, `trim`, `outlet` and
 //!    `schedule`) acts on what no other event can change.
-//! 8. `erasure` (with `erasure_trace` and `encoded_length`) removes the rows of deleted events.
-//!    `purge` (with `purge_trace`) does so where a horizon acts.
+//! 8. `erasure_trace` (with `erasure_columns` and `erasure_sites`) makes an `erasure_plan` for
+//!    deleted events. `erasure` runs it, with its other modules, `purge` and `encoded_length`.
 //! 9. `succession` derives the state of a graph from one with which it shares its first nodes.
 
 mod added_columns;
@@ -47,7 +47,14 @@ mod counts;
 mod deferred;
 mod encoded_length;
 mod erasure;
+mod erasure_columns;
+mod erasure_keys;
+mod erasure_plan;
+mod erasure_replay;
+mod erasure_restore;
+mod erasure_sites;
 mod erasure_trace;
+mod erasure_values;
 mod expiry;
 mod fingerprint;
 mod graph;
@@ -64,7 +71,6 @@ mod output;
 mod pass;
 mod progress;
 mod purge;
-mod purge_trace;
 mod reach;
 mod reranking;
 mod running;
@@ -89,7 +95,10 @@ pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
 pub use self::context::{Limits, Mutant, StepError, SweepMutant};
-pub use self::erasure::{Eraser, ErasureCursor, HashKey, finish_erasure, key_hashes};
+pub use self::erasure::{Eraser, ErasureCursor, finish_erasure};
+pub use self::erasure_keys::HashKey;
+pub(crate) use self::erasure_keys::key_hashes;
+pub use self::erasure_plan::{ErasureEffect, ErasurePlan};
 pub use self::erasure_trace::Obstacle;
 pub use self::expiry::Expiry;
 pub use self::fingerprint::StoredFingerprint;

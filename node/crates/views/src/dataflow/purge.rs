@@ -1,10 +1,8 @@
 //! Removes the entries with erased keys from state that a horizon acts on.
 //!
 //! A retraction would need rows that are freed, and each copy has freed others. A *purge* therefore
-//! only deletes entries, and emits nothing. [`super::purge_trace`] ensures that no other entry
-//! depends on them, and that all later state is searched for the keys too.
-
-use std::sync::Arc;
+//! only deletes entries, and emits nothing. [`super::erasure_sites`] ensures that no other entry
+//! of the operator depends on them, and that all later state is searched for the keys too.
 
 use arrow::array::ArrayRef;
 use arrow::error::ArrowError;
@@ -12,6 +10,7 @@ use arrow::error::ArrowError;
 use super::changes::Changes;
 use super::context::StepError;
 use super::erasure::{Entry, decode, remove_groups};
+use super::erasure_columns::Finder;
 use super::graph::{Graph, NodeId, Operator};
 use super::progress::Progress;
 use super::schedule::{Schedule, SchedulePart, item_of};
@@ -26,7 +25,7 @@ pub(super) struct Purge {
     pub node: NodeId,
     pub map: Map,
     /// The columns of its entries that have the key.
-    pub keys: Vec<usize>,
+    pub finder: Finder,
 }
 
 /// What the entries of a map are.
@@ -58,10 +57,10 @@ impl Purge {
         Space::new(stored, self.node as u16, part)
     }
 
-    /// Returns the columns with the keys of some entries, of which there must be at least one.
-    pub fn keys_of(&self, graph: &Graph, entries: &[Entry]) -> Result<Vec<ArrayRef>, ArrowError> {
+    /// Returns the columns of some entries, of which there must be at least one.
+    pub fn columns(&self, graph: &Graph, entries: &[Entry]) -> Result<Vec<ArrayRef>, ArrowError> {
         let keys = entries.iter().map(|(key, _)| key.as_slice());
-        let columns = match self.map {
+        Ok(match self.map {
             Map::Rows { input, .. } => decode(graph, self.node, input, entries)?.columns().to_vec(),
             Map::Subtotals => {
                 let Operator::Window(window) = &graph.nodes[self.node].operator else {
@@ -75,8 +74,7 @@ impl Purge {
             Map::Outlet(outlet, _) => {
                 graph.expiry.outlets[outlet].rows.decode(keys.map(item_of))?.columns().to_vec()
             }
-        };
-        Ok(self.keys.iter().map(|key| Arc::clone(&columns[*key])).collect())
+        })
     }
 
     /// Removes some entries, as far as `bytes_max` allows. Returns the writes, and the number of

@@ -9,7 +9,8 @@ use arrow::error::ArrowError;
 use super::changes::Changes;
 use super::context::{Context, Limits, StepError};
 use super::deferred::Deferred;
-use super::erasure::Removal;
+use super::erasure::{Eraser, Revision};
+use super::erasure_plan::Port;
 use super::expiry::{Expiring, SWEEP};
 use super::graph::{Graph, Node, NodeId, Operator};
 use super::index_work::{IndexWork, before_cursor};
@@ -36,25 +37,33 @@ pub struct Stepped {
 pub(super) enum Purpose<'a> {
     /// It takes new events.
     Advance,
-    /// It retracts erased rows.
-    Remove(&'a Removal<'a>),
-    /// It takes events again whose rows an erasure has removed.
-    Restore,
+    /// It removes erased rows, or gives back those that were not to go.
+    Erase(&'a Revision<'a>),
     /// It passes stored rows to the new nodes of a successor.
     Replay(&'a Replay),
 }
 
 impl<'a> Purpose<'a> {
-    fn removal(self) -> Option<&'a Removal<'a>> {
-        match self {
-            Purpose::Remove(removal) => Some(removal),
-            Purpose::Advance | Purpose::Restore | Purpose::Replay(_) => None,
-        }
+    fn revision(self) -> Option<&'a Revision<'a>> {
+        if let Purpose::Erase(revision) = self { Some(revision) } else { None }
     }
 
-    /// Returns the changes that a node gets in place of `inputs`, if any. See [`Removal::inputs`].
+    /// Returns the erasure, if the rows of the step come again.
+    fn restorer(self) -> Option<&'a Eraser> {
+        self.revision().filter(|it| it.is_restoring).map(|it| it.eraser)
+    }
+
+    /// Returns the changes that a node gets in place of `inputs`, if any. See [`Revision::inputs`].
     fn revise(self, node: NodeId, inputs: &[&Changes]) -> Result<Option<Vec<Changes>>, ArrowError> {
-        self.removal().map(|removal| removal.inputs(node, inputs)).transpose()
+        self.revision().map(|revision| revision.inputs(node, inputs)).transpose()
+    }
+
+    /// Returns the part of a node's output that goes on.
+    fn pass(self, node: NodeId, output: Changes) -> Result<Changes, ArrowError> {
+        match self.restorer() {
+            Some(eraser) => eraser.admit(Port::Output(node), output),
+            None => Ok(output),
+        }
     }
 
     /// Returns the events that pass a gate. Only new ones move its marks.
@@ -65,11 +74,9 @@ impl<'a> Purpose<'a> {
         events: &Changes,
         marks: &mut Marks,
     ) -> Result<Changes, ArrowError> {
-        match self {
-            Purpose::Advance | Purpose::Remove(_) | Purpose::Replay(_) => {
-                gate.apply(node, events, marks)
-            }
-            Purpose::Restore => gate.apply_again(node, events, marks),
+        match self.restorer() {
+            Some(_) => gate.apply_again(node, events, marks),
+            None => gate.apply(node, events, marks),
         }
     }
 }
@@ -135,9 +142,9 @@ pub(super) fn step_with(
             None if node.operator.is_temporal_join() => true,
             None => is_first || has_input || inputs.is_empty() || node.operator.reads_time(),
         };
-        if !is_due {
-            let removed = purpose.removal().and_then(|it| it.output(id.into()));
-            outputs.push(removed.unwrap_or_else(|| expiring.released(id, &node.schema)));
+        let revised = purpose.revision().and_then(|it| it.output(id, &mut expiring)).transpose()?;
+        if !is_due || revised.is_some() {
+            outputs.push(revised.unwrap_or_else(|| expiring.released(id, &node.schema)));
             continue;
         }
         let mut spaces: Vec<Space<'_>> =
@@ -183,6 +190,11 @@ pub(super) fn step_with(
                 let time = progress.time.unwrap_or_default();
                 timer.apply(inputs[0], time, &mut spaces, &mut deferred, &mut context)?
             }
+            operator if purpose.restorer().is_some_and(|it| it.refills(id.into())) => {
+                let eraser = purpose.restorer().expect("the guard has found it");
+                let node = (id.into(), operator);
+                eraser.refill(node, inputs[0], &mut spaces, &mut deferred, &mut context)?
+            }
             Operator::Group(group) => group.apply(inputs[0], &mut spaces, &mut context)?,
             Operator::Window(window) if is_resumed => {
                 window.resume(&mut spaces[0], &mut deferred, &mut context)?
@@ -203,7 +215,7 @@ pub(super) fn step_with(
             None => false,
         };
         context.spend(deferred.finish(&mut writes, usage))?;
-        outputs.push(expiring.hold(id, output)?);
+        outputs.push(expiring.hold(id, purpose.pass(id.into(), output)?)?);
     }
     let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
     let mut stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;

@@ -188,7 +188,7 @@ impl Upsert {
 }
 
 /// Splits an entry into the version and the row.
-fn decode(entry: &[u8]) -> Result<(i64, &[u8]), StorageError> {
+pub(super) fn decode(entry: &[u8]) -> Result<(i64, &[u8]), StorageError> {
     let malformed = || StorageError("the entry of a row is malformed".into());
     let (version, row) = entry.split_first_chunk().ok_or_else(malformed)?;
     Ok((i64::from_le_bytes(*version), row))

@@ -8,6 +8,7 @@ use alluvium_core::view::ViewOptions;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
+use super::derivation::Derivation;
 use super::error::DefinitionError;
 use super::layout::Layout;
 use crate::aggregate::AggregateCall;
@@ -30,6 +31,12 @@ pub trait Evaluate: Send + Sync + Debug {
     fn reads(&self, column: usize) -> bool {
         let _ = column;
         false
+    }
+
+    /// Returns what the value keeps of an input column that the expression reads.
+    fn derivation(&self, column: usize) -> Derivation {
+        let _ = column;
+        Derivation::Unknown
     }
 
     /// Returns some values, if the expression is known to be true only where the input column with

@@ -1,9 +1,9 @@
 //! Derives the state of a generation from that of its predecessor (ADR 0022).
 //!
 //! There are two passes. The first converts the stored groups one by one: it leaves out those that
-//! are erased, or rearranges their aggregates. The second, the *replay*, folds events that the
-//! predecessor has already folded, but only into what the first pass has left empty: the erased
-//! groups, or the new aggregates. The result stands at the predecessor's offset.
+//! are erased, erases values of their aggregates, or rearranges those. The second, the *replay*,
+//! folds events that the predecessor has already folded, but only into what the first pass has left
+//! empty. The result stands at the predecessor's offset.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::{and, cast};
 
 use super::definition::{Definition, Evaluate, EvaluateError};
+use super::erased_values::ErasedValues;
 use super::error::{CorruptState, DefinitionError, FoldError};
 use super::layout::Layout;
 use super::resident::{GroupHeader, merge_each};
@@ -31,7 +32,7 @@ pub struct KeyHasher {
     layout: Arc<Layout>,
     /// The positions of those keys in the encoding, in ascending order.
     places: Vec<usize>,
-    hash: HashKey,
+    pub(super) hash: HashKey,
 }
 
 impl KeyHasher {
@@ -66,8 +67,18 @@ impl KeyHasher {
         Ok((self.hash)(&encoded))
     }
 
+    /// Hashes the keys of each event.
+    pub(super) fn of_events(&self, rows: &RecordBatch) -> Result<Vec<KeyHash>, EvaluateError> {
+        let layout = &self.layout;
+        let mut values = Vec::new();
+        for place in &self.places {
+            values.push(layout.definition.groups[layout.order[*place]].expression.evaluate(rows)?);
+        }
+        (0..rows.num_rows()).map(|row| self.of_row(&values, row)).collect()
+    }
+
     /// Hashes the encoded key at the start of `key`.
-    fn of_key(&self, mut key: &[u8]) -> Result<KeyHash, FoldError> {
+    pub(super) fn of_key(&self, mut key: &[u8]) -> Result<KeyHash, FoldError> {
         let mut encoded = Vec::new();
         for place in 0..self.layout.order.len() {
             let value = self.layout.codec.part(place, &mut key)?;
@@ -91,6 +102,7 @@ pub struct Conversion {
     /// The encoding of each aggregate without any event.
     empty_states: Vec<Vec<u8>>,
     erased: Option<Arc<ErasedGroups>>,
+    erased_values: Option<Arc<ErasedValues>>,
     /// The number and the digest of the groups that have been converted.
     groups: u64,
     digest: u128,
@@ -108,9 +120,12 @@ impl Conversion {
         hash: HashKey,
     ) -> Result<Conversion, CorruptState> {
         let mut erased_groups = None;
+        let mut erased_values = None;
         let sources: Vec<Option<usize>> = match edit {
             Edit::Delete { erased, .. } => {
-                if !erased.hashes.is_empty() {
+                if !erased.arguments.is_empty() {
+                    erased_values = Some(Arc::new(ErasedValues::new(&definition, erased, hash)?));
+                } else if !erased.hashes.is_empty() {
                     let hasher = KeyHasher::new(Arc::clone(&definition), erased, hash)?;
                     erased_groups = Some(Arc::new(ErasedGroups { hasher, keys: erased.clone() }));
                 }
@@ -143,6 +158,7 @@ impl Conversion {
             sources,
             empty_states,
             erased: erased_groups,
+            erased_values,
             groups: 0,
             digest: 0,
         })
@@ -171,7 +187,14 @@ impl Conversion {
         for (source, empty) in self.sources.iter().zip(&self.empty_states) {
             match *source {
                 Some(index) => {
-                    converted.extend_from_slice(&value[bounds[index]..bounds[index + 1]])
+                    let state = &value[bounds[index]..bounds[index + 1]];
+                    match &self.erased_values {
+                        Some(erased) => {
+                            let scratch = self.former_states[index].as_mut();
+                            erased.convert(key, index, state, scratch, &mut converted)?;
+                        }
+                        None => converted.extend_from_slice(state),
+                    }
                 }
                 None => converted.extend_from_slice(empty),
             }
@@ -185,7 +208,7 @@ impl Conversion {
     ///
     /// # Errors
     /// Fails if the row is damaged.
-    pub fn distinct_value(&self, row: &[u8]) -> Result<Vec<Vec<u8>>, FoldError> {
+    pub fn distinct_value(&mut self, row: &[u8]) -> Result<Vec<Vec<u8>>, FoldError> {
         if self.is_erased(row)? {
             return Ok(Vec::new());
         }
@@ -194,6 +217,12 @@ impl Conversion {
             return Err(FoldError::Damaged { reason: "a distinct value is too short".into() });
         };
         let aggregate = usize::from(u16::from_be_bytes(*aggregate));
+        if let Some(erased) = &self.erased_values
+            && let Some(scratch) = self.former_states.get_mut(aggregate)
+            && erased.has_spilled(key, aggregate, value, scratch.as_mut())?
+        {
+            return Ok(Vec::new());
+        }
         let mut rows = Vec::new();
         for (source, index) in self.sources.iter().zip(0..=u16::MAX) {
             if *source == Some(aggregate) {
@@ -225,6 +254,8 @@ impl Conversion {
         let mut definition = Definition::clone(&self.layout.definition);
         if let Some(erased) = self.erased {
             definition.filter = Some(erased);
+        } else if let Some(erased) = &self.erased_values {
+            erased.restrict(&mut definition);
         } else {
             for (column, source) in definition.aggregates.iter_mut().zip(&self.sources) {
                 if source.is_some() {
@@ -286,14 +317,8 @@ struct ErasedGroups {
 impl Evaluate for ErasedGroups {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
         let layout = &self.hasher.layout;
-        let mut values = Vec::new();
-        for place in &self.hasher.places {
-            values.push(layout.definition.groups[layout.order[*place]].expression.evaluate(rows)?);
-        }
-        let mut is_erased = Vec::with_capacity(rows.num_rows());
-        for row in 0..rows.num_rows() {
-            is_erased.push(self.keys.hashes.contains(&self.hasher.of_row(&values, row)?));
-        }
+        let hashes = self.hasher.of_events(rows)?;
+        let is_erased = Vec::from_iter(hashes.iter().map(|hash| self.keys.hashes.contains(hash)));
         let is_erased = BooleanArray::from(is_erased);
 
         let Some(filter) = &layout.definition.filter else { return Ok(Arc::new(is_erased)) };
@@ -305,7 +330,7 @@ impl Evaluate for ErasedGroups {
 
 /// The filter that passes no event.
 #[derive(Debug)]
-struct Never;
+pub(super) struct Never;
 
 impl Evaluate for Never {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
@@ -313,6 +338,6 @@ impl Evaluate for Never {
     }
 }
 
-fn failed(error: impl std::fmt::Display) -> EvaluateError {
+pub(super) fn failed(error: impl std::fmt::Display) -> EvaluateError {
     EvaluateError::new(error.to_string())
 }

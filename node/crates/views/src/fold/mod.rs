@@ -19,6 +19,8 @@ mod apply;
 mod assemble;
 mod checkpoint;
 mod definition;
+mod derivation;
+mod erased_values;
 mod error;
 mod evaluate;
 mod fingerprint;
@@ -42,6 +44,8 @@ mod tests;
 pub use definition::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
 };
+pub use derivation::{Derivation, is_measurement, spell};
+pub use erased_values::{is_decided_by_one_row, value_hashes};
 pub use error::{CorruptState, DefinitionError, FoldError, StoredError};
 pub use inherit::{Conversion, HashKey, KeyHasher, Replay};
 pub use merge::{Collected, Merge};

@@ -10,23 +10,26 @@ use std::sync::Arc;
 
 use alluvium_base::crypto::sha256;
 use alluvium_core::ids::{StreamId, ViewId};
-use alluvium_core::lineage::{ERASED_KEYS_MAX, KeyHash};
+use alluvium_core::lineage::ERASED_KEYS_MAX;
 use alluvium_core::meta::erasures::{Erasure as ViewErasure, KeyColumns};
+use alluvium_core::meta::holds::Holds;
 use alluvium_core::schema::DeletedEvents;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::View;
 use alluvium_dataflow::maintainer::frontiers;
 use alluvium_dataflow::plan::DataflowPlan;
-use alluvium_formats::columns::scan_schema;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Obstacle, Operator, conform, key_hashes, nullable};
-use arrow::array::{Array, ArrayRef, AsArray, UInt64Array, new_null_array};
-use arrow::compute::{cast, filter, take};
-use arrow::datatypes::{DataType, SchemaRef};
+use alluvium_views::dataflow::{ErasureEffect, ErasurePlan, Obstacle, Operator};
+use alluvium_views::fold::is_measurement;
+use arrow::datatypes::SchemaRef;
 
-use super::erasure::{Condition, Erasure, refusal};
+use super::erasure::{Condition, Erasure, NamedKeys, refusal, too_many_keys};
+use super::fold_erasure::spelling_notice;
 use crate::context::Context;
 use crate::host::Freshness;
+
+const MIXES_NUMBERS: Obstacle = "mixes the rows of the stream with those of another, in which equal \
+                                 numbers may mean other things and whose events are gone";
 
 /// The effect of a `DELETE` on the dataflows with a history.
 #[derive(Default)]
@@ -42,8 +45,8 @@ pub(crate) struct Plan {
 struct Effect {
     /// Those that lose the rows with the erased keys.
     erased: KeyColumns,
-    /// True if a deduplication must read all events of those again.
-    rereads: bool,
+    /// How they lose them.
+    plan: ErasurePlan,
     /// The other streams whose sources are among those, because of a union.
     united: BTreeSet<String>,
     /// If some go on counting the deleted events, the columns that those read.
@@ -60,52 +63,57 @@ pub(crate) async fn plan(
     must_follow: bool,
 ) -> Result<Plan, SqlError> {
     let mut plan = Plan::default();
-    let (streams, views) = context.host.catalogs();
+    let views = context.host.views();
     let Some(holds) = context.host.view_holds() else { return Ok(plan) };
     let dataflows = holds.irreplaceable_over(stream.id, &views);
     if dataflows.is_empty() {
         return Ok(plan);
     }
     let condition = statement.condition(context, stream);
-    let keys = condition.as_ref().map(|it| erased_keys(stream, it)).transpose()?.flatten();
+    let keys = condition.as_ref().map(|it| it.named_keys(stream)).transpose()?.flatten();
     let now = context.dataflows()?.wall_time().0.unsigned_abs();
 
     for view in dataflows {
         // Find out what the view can do.
         let name = &view.definition.name;
         let dataflow = context.dataflow_of(view)?;
-        let renewed = holds.renewed_below(view, stream.id, &streams, &views);
-        let effect = if !statement.has_condition() {
-            Err("includes events that retention has deleted".to_owned())
-        } else if let Some(below) = renewed.filter(|_| must_follow) {
-            Err(format!("contains view \"{}\", which DELETE replaces", below.definition.name))
+        let effect = if statement.has_condition() {
+            effect_on(&dataflow, stream.id, condition.as_ref(), keys.as_ref(), &holds)
         } else {
-            effect_on(&dataflow, stream.id, condition.as_ref(), keys.is_some())
-                .map_err(str::to_owned)
+            Err("includes events that retention has deleted")
         };
 
         // The history may have rows to erase even if the statement has found no event.
         let effect =
             effect.map_err(|obstacle| refusal(name, &format!("view \"{name}\" {obstacle}")))?;
-        plan.notices.extend(effect.notices(name));
+        plan.notices.extend(effect.notices(name, &dataflow));
         if !must_follow && effect.erased.is_empty() {
             continue;
         }
 
         // Some copy must have read the events that leave a trace, before they are hidden.
         let mut counted = Frontier::default();
-        let moves_watermarks = dataflow.graph.has_horizon();
-        if (effect.counted.is_some() || effect.rereads || moves_watermarks) && !found.is_empty() {
+        let rereads = effect.plan.rereads && dataflow.graph.can_reread();
+        let leaves_trace = effect.counted.is_some()
+            || effect.plan.effects.contains(&ErasureEffect::Replaced)
+            || dataflow.graph.has_horizon();
+        if leaves_trace && !found.is_empty() {
             Box::pin(catch_up(context, view, &dataflow)).await?;
             counted.0.extend(stream.partitions().map(|(it, _)| (it, found.of(it).end())));
         }
+        let erased = keys.iter().filter(|_| !effect.erased.is_empty()).flat_map(NamedKeys::values);
+        let erased = Vec::from_iter(erased.cloned());
         let newest = holds.history(view.id).map_or(0, |history| history.erasures.newest);
         let erasure = ViewErasure {
             id: now.max(newest + 1),
             stream: stream.id,
-            cut: if effect.rereads { Frontier::default() } else { statement.cut.clone() },
+            cut: if rereads { Frontier::default() } else { statement.cut.clone() },
             counted,
-            keys: keys.clone().filter(|_| !effect.erased.is_empty()).unwrap_or_default(),
+            keys: if erased.is_empty() {
+                BTreeSet::new()
+            } else {
+                effect.plan.hashes(&erased, sha256)?
+            },
             sources: effect.erased,
         };
         plan.erasures.insert(view.id, erasure);
@@ -116,41 +124,44 @@ pub(crate) async fn plan(
     Ok(plan)
 }
 
-/// Decides what a dataflow does. `has_keys` is true if the condition names the erased keys.
+/// Decides what a dataflow does.
 fn effect_on(
     plan: &DataflowPlan,
     stream: StreamId,
     condition: Option<&Condition>,
-    has_keys: bool,
+    keys: Option<&NamedKeys>,
+    holds: &Holds,
 ) -> Result<Effect, Obstacle> {
     let mut sources = sources_of(plan);
     sources.retain(|(source, _)| plan.streams[plan.scans[*source].stream].id == stream);
 
-    // First choice: the sources that have all columns of the condition lose their rows.
+    // The sources that have all columns of the condition look for the keys.
     let mut effect = Effect::default();
-    if let Some(condition) = condition.filter(|_| has_keys) {
+    if let Some(keys) = keys {
         for (source, schema) in &sources {
-            effect.erased.extend(key_columns(condition, schema).map(|keys| (*source as u16, keys)));
+            effect.erased.extend(key_columns(keys, schema).map(|it| (*source as u16, it)));
         }
-        if plan.graph.check_erasing(&effect.erased).is_err() {
-            effect.add_united(plan, condition);
-        }
-    }
-    let erasing = plan.graph.check_erasing(&effect.erased);
-    match erasing {
-        Ok(rereads) => effect.rereads = rereads,
-        Err(_) => effect = Effect::default(),
+        effect.plan = plan.graph.plan_erasure(&effect.erased).or_else(|_| {
+            effect.add_united(plan, keys, holds)?;
+            plan.graph.plan_erasure(&effect.erased)
+        })?;
     }
 
-    // The others go on counting.
+    // What cannot be found stays.
     for (source, schema) in sources {
-        if effect.erased.contains_key(&(source as u16)) {
-            continue;
+        let read = columns_read(condition, schema);
+        let has_keys = effect.erased.get(&(source as u16)).is_some_and(|it| !it.is_empty());
+        if !has_keys {
+            plan.graph.check_counting(source, &read)?;
         }
-        let checked = plan.graph.check_counting(source, &columns_read(condition, schema));
-        checked.map_err(|own| erasing.err().unwrap_or(own))?;
-        let names = schema.fields().iter().map(|field| field.name().clone());
-        effect.counted.get_or_insert_default().extend(names);
+        if !has_keys || effect.plan.effects.contains(&ErasureEffect::Stays) {
+            let others = schema.fields().iter().enumerate().filter(|it| !read.contains(&it.0));
+            let names = others.map(|(_, field)| field.name().clone());
+            effect.counted.get_or_insert_default().extend(names.filter(|it| !it.starts_with('_')));
+        }
+    }
+    if !effect.plan.has_tasks() {
+        effect.erased.clear();
     }
     Ok(effect)
 }
@@ -165,9 +176,9 @@ fn sources_of(plan: &DataflowPlan) -> Vec<(usize, &SchemaRef)> {
 }
 
 /// Returns the columns of a source that have the names of those of a condition.
-fn key_columns(condition: &Condition, source: &SchemaRef) -> Option<Vec<u16>> {
+fn key_columns(keys: &NamedKeys, source: &SchemaRef) -> Option<Vec<u16>> {
     let place = |name: &String| u16::try_from(source.index_of(name).ok()?).ok();
-    condition.columns.iter().map(place).collect()
+    keys.keys().map(place).collect()
 }
 
 /// Returns the columns of a source that a condition reads. An unknown one may read all.
@@ -176,47 +187,6 @@ fn columns_read(condition: Option<&Condition>, source: &SchemaRef) -> Vec<usize>
         condition.is_none_or(|condition| condition.columns.contains(source.field(*column).name()))
     };
     (0..source.fields().len()).filter(is_read).collect()
-}
-
-/// Returns the hashes of all values of its columns that satisfy a condition, if it names them.
-fn erased_keys(
-    stream: &Stream,
-    condition: &Condition,
-) -> Result<Option<BTreeSet<KeyHash>>, SqlError> {
-    let named = condition.columns.iter().map(|name| condition.filter.required_values(name));
-    let Some(named) = named.collect::<Option<Vec<ArrayRef>>>() else { return Ok(None) };
-    let count = named.iter().fold(1, |count: usize, values| count.saturating_mul(values.len()));
-    if ERASED_KEYS_MAX < count {
-        return Err(too_many_keys());
-    }
-
-    // Combine each value of a column with all values of the others.
-    let mut candidates = BTreeMap::new();
-    let mut stride = 1;
-    for (name, values) in condition.columns.iter().zip(&named) {
-        let indexes = (0..count).map(|row| (row / stride % values.len()) as u64);
-        candidates.insert(name, take(values, &UInt64Array::from_iter_values(indexes), None)?);
-        stride *= values.len();
-    }
-
-    // Make an event of each combination. The condition reads none of the null columns.
-    let schema = nullable(condition.fold.input.fields());
-    let columns = schema.fields().iter().map(|field| match candidates.get(field.name()) {
-        Some(values) => Arc::clone(values),
-        None => new_null_array(field.data_type(), count),
-    });
-    let events = conform(&schema, columns.collect(), count)?;
-    let Ok(verdicts) = condition.filter.evaluate(&events) else { return Ok(None) };
-    let verdicts = cast(&verdicts, &DataType::Boolean)?;
-
-    // Hash those that satisfy it, in the types that dataflows read.
-    let scanned = scan_schema(&stream.definition.schema);
-    let mut keys = Vec::new();
-    for (name, values) in candidates {
-        let values = filter(&values, verdicts.as_boolean())?;
-        keys.push(cast(&values, scanned.field_with_name(name)?.data_type())?);
-    }
-    Ok(Some(BTreeSet::from_iter(key_hashes(&keys, sha256)?)))
 }
 
 /// Advances a copy of each shard of a view over all acknowledged events.
@@ -233,49 +203,92 @@ async fn catch_up(
 }
 
 impl Effect {
-    /// Adds the sources that a union mixes with the erased ones. A column of another name may have
-    /// the keys of other things, such as suppliers, so its rows must stay.
-    fn add_united(&mut self, plan: &DataflowPlan, condition: &Condition) {
+    /// Adds the sources that a union mixes with the erased ones. In a column of another name, an
+    /// equal number may be that of a supplier, so all its rows must come back.
+    fn add_united(
+        &mut self,
+        plan: &DataflowPlan,
+        keys: &NamedKeys,
+        holds: &Holds,
+    ) -> Result<(), Obstacle> {
         let united = plan.graph.united_with(&self.erased);
+        let are_numbers = keys.values().all(|values| is_measurement(values.data_type()));
+        let rereads_all = plan.graph.can_reread() && !plan.graph.has_horizon();
         for (source, schema) in sources_of(plan) {
-            if united.contains(&(source as u16))
-                && let Some(keys) = key_columns(condition, schema)
-            {
-                self.erased.insert(source as u16, keys);
-                self.united.insert(plan.streams[plan.scans[source].stream].definition.name.clone());
+            if !united.contains(&(source as u16)) {
+                continue;
             }
+            let stream = &plan.streams[plan.scans[source].stream];
+            let columns = key_columns(keys, schema);
+            let is_whole = rereads_all && !holds.has_released(stream.id);
+            if columns.is_none() && are_numbers && !is_whole {
+                return Err(MIXES_NUMBERS);
+            }
+            self.erased.insert(source as u16, columns.unwrap_or_default());
+            self.united.insert(stream.definition.name.clone());
         }
+        Ok(())
     }
 
-    fn notices(&self, name: &str) -> Vec<String> {
+    fn notices(&self, name: &str, plan: &DataflowPlan) -> Vec<String> {
+        let events = if !plan.graph.can_reread() {
+            "later events"
+        } else if plan.graph.has_horizon() {
+            "retained events that its horizon has not passed"
+        } else {
+            "retained events"
+        };
         let mut notices = Vec::new();
-        if !self.erased.is_empty() {
-            notices.push(format!(
-                "view \"{name}\" loses the rows of all events that satisfy the condition, also of \
-                 those that retention has deleted; the others keep their history"
-            ));
+        for effect in &self.plan.effects {
+            notices.push(match effect {
+                ErasureEffect::Rows => format!(
+                    "view \"{name}\" loses the rows of all events that satisfy the condition, also \
+                     of those that retention has deleted; the others keep their history"
+                ),
+                ErasureEffect::Values => {
+                    format!("view \"{name}\" loses the erased values in its aggregates")
+                }
+                ErasureEffect::Spelled => spelling_notice(name),
+                ErasureEffect::Replaced => format!(
+                    "view \"{name}\" keeps only the best rows or values, so only {} can take the \
+                     place of erased ones",
+                    if self.plan.rereads { events } else { "later events" }
+                ),
+                ErasureEffect::Final => format!(
+                    "view \"{name}\" cannot compute its final rows again, so those of others keep \
+                     their counts, ranks and matches, with NULL for the erased values"
+                ),
+                ErasureEffect::United if self.united.is_empty() => format!(
+                    "view \"{name}\" mixes those rows with others, and keeps those with the same \
+                     keys only if they come from tables, constants, aggregates or {events}"
+                ),
+                ErasureEffect::United | ErasureEffect::Stays => continue,
+            });
         }
         for stream in &self.united {
             notices.push(format!(
-                "view \"{name}\" mixes those rows with the rows of \"{stream}\", and keeps only \
-                 those with the same keys whose events \"{stream}\" retains"
+                "view \"{name}\" mixes those rows with the rows of \"{stream}\", and keeps those \
+                 with the same keys only for {events}"
             ));
         }
-        if let Some(columns) = &self.counted {
-            let columns = Vec::from_iter(columns.iter().map(String::as_str)).join(", ");
-            notices.push(format!(
-                "view \"{name}\" cannot find the events that satisfy the condition, so it keeps \
-                 its history and goes on counting them, with what it has read ({columns}); \
-                 REBUILD VIEW {name} WITH (accept_history_loss = true) gives up both"
-            ));
-        }
+        notices.extend(self.counted.as_ref().map(|columns| counting_notice(name, columns)));
         notices
     }
 }
 
-fn too_many_keys() -> SqlError {
-    SqlError::invalid(format!(
-        "one DELETE can erase {ERASED_KEYS_MAX} keys from the dataflows of its stream, counted \
-         once for each dataflow; divide it into several"
-    ))
+/// Returns the notice for rows and totals that stay, and have read these columns.
+fn counting_notice(name: &str, columns: &BTreeSet<String>) -> String {
+    let notice = format!(
+        "view \"{name}\" cannot find the events that satisfy the condition in rows and totals \
+         without its columns, so it keeps its history and goes on showing or counting them there; \
+         REBUILD VIEW {name} WITH (accept_history_loss = true) gives up both"
+    );
+    if columns.is_empty() {
+        return notice;
+    }
+    let columns = Vec::from_iter(columns.iter().map(String::as_str)).join(", ");
+    format!(
+        "{notice}. What it has read of them ({columns}) stays; if it identifies a person, erase it \
+         by a DELETE whose condition names such a column"
+    )
 }

@@ -4,10 +4,9 @@
 //!
 //! - If the fold groups by all columns of the condition, each group has only events that satisfy
 //!   it, or only others. The former groups go, with their history.
-//! - Otherwise the groups stay as they are, provided that they keep no deleted value. The events
-//!   may be gone, so this is judged by the definition alone.
+//! - Otherwise [`super::fold_erasure`] decides.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,16 +16,18 @@ use alluvium_core::lineage::{ERASED_KEYS_MAX, Edit, ErasedKeys, Lineage};
 use alluvium_core::meta::version::INHERITED_STATE;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::{View, ViewDefinition, ViewEntry, ViewOptions};
+use alluvium_formats::columns::scan_schema;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::Read;
-use alluvium_views::aggregate::Aggregate;
-use alluvium_views::fold::{AggregateColumn, Definition, Evaluate, Groups, KeyHasher, Selection};
-use arrow::array::{AsArray, RecordBatch, new_null_array};
-use arrow::compute::cast;
+use alluvium_views::dataflow::{conform, nullable};
+use alluvium_views::fold::{Definition, Evaluate, Groups, KeyHasher, Selection};
+use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt64Array, new_null_array};
+use arrow::compute::{cast, filter, take};
 use arrow::datatypes::DataType;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{self, SetExpr};
 
+use super::fold_erasure::{Planner, groups_notice};
 use super::{default_dialect, history};
 use crate::context::Context;
 use crate::host::Freshness;
@@ -34,6 +35,9 @@ use crate::host::Freshness;
 /// The longest time for which a statement waits until new generations have their state.
 const BUILD_WAIT_MAX: Duration = Duration::from_secs(30);
 const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The keys that a condition names: an array for each of its columns, with a row for each key.
+pub(super) type NamedKeys = BTreeMap<String, ArrayRef>;
 
 /// What the folds need to know of a `DELETE`.
 pub(crate) struct Erasure {
@@ -99,18 +103,22 @@ impl Erasure {
         let Some((first, _)) = folds.first() else { return Ok(plan) };
         let predicate = self.checked_predicate(context, &first.definition.name)?;
         let condition = predicate.compile(context, stream);
+        let keys = condition.as_ref().map(|it| it.named_keys(stream)).transpose()?.flatten();
         let mut keys_left = ERASED_KEYS_MAX;
         for (view, fold) in folds {
             let name = &view.definition.name;
             let keyed = condition.as_ref().filter(|it| it.key_columns(&fold).is_some());
             let Some(keyed) = keyed else {
-                // The groups stay. Even so, an expired event may be in quarantine.
-                if let Some(obstacle) = obstacle(name, &fold, condition.as_ref()) {
-                    return Err(refusal(name, &obstacle));
-                }
-                plan.notices.push(counting_notice(name, &fold));
-                if has_events || has_quarantine(context, &view).await? {
-                    plan.heirs.push(self.heir(&view, ErasedKeys::default(), has_events));
+                let (condition, keys) = (condition.as_ref(), keys.as_ref());
+                let effect = Planner { name, fold: &fold, condition, keys }.plan()?;
+                let count = effect.erased.hashes.len();
+                keys_left = keys_left.checked_sub(count).ok_or_else(too_many_keys)?;
+                plan.notices.extend(effect.notices);
+
+                // Even if nothing else changes, an expired event may be in quarantine.
+                if has_events || count != 0 || has_quarantine(context, &view).await? {
+                    let cut = if effect.rereads { Frontier::default() } else { self.cut.clone() };
+                    plan.heirs.push(heir(&view, cut, effect.erased, has_events && effect.counts));
                 }
                 continue;
             };
@@ -120,13 +128,10 @@ impl Erasure {
                 find_keys(context, &view, &fold, keyed, keys_left).await?;
             keys_left -= erased.hashes.len();
             if !erased.hashes.is_empty() {
-                plan.notices.push(format!(
-                    "view \"{name}\" loses the groups that satisfy the condition, with their \
-                     history; its other groups keep theirs"
-                ));
+                plan.notices.push(groups_notice(name));
             }
             if has_events || has_quarantine || !erased.hashes.is_empty() {
-                plan.heirs.push(self.heir(&view, erased, false));
+                plan.heirs.push(heir(&view, self.cut.clone(), erased, false));
             }
         }
         Ok(plan)
@@ -151,7 +156,7 @@ impl Erasure {
                 && history::has_expired_events(context, view).await?
                 && has_quarantine(context, view).await?
             {
-                heirs.push(self.heir(view, ErasedKeys::default(), false));
+                heirs.push(heir(view, self.cut.clone(), ErasedKeys::default(), false));
             }
         }
         Ok(heirs)
@@ -180,16 +185,16 @@ impl Erasure {
     pub(super) fn condition(&self, context: &Context, stream: &Stream) -> Option<Condition> {
         self.predicate.as_ref()?.compile(context, stream)
     }
+}
 
-    /// Returns the lineage of the generation that follows `view`.
-    fn heir(&self, view: &View, erased: ErasedKeys, counts_deleted: bool) -> Lineage {
-        let known = view.lineage.as_deref();
-        Lineage {
-            predecessor: view.id,
-            edit: Edit::Delete { cut: self.cut.clone(), erased },
-            counts_deleted: counts_deleted || known.is_some_and(|it| it.counts_deleted),
-            late_measures: known.map(|it| it.late_measures.clone()).unwrap_or_default(),
-        }
+/// Returns the lineage of the generation that follows `view`.
+fn heir(view: &View, cut: Frontier, erased: ErasedKeys, counts_deleted: bool) -> Lineage {
+    let known = view.lineage.as_deref();
+    Lineage {
+        predecessor: view.id,
+        edit: Edit::Delete { cut, erased },
+        counts_deleted: counts_deleted || known.is_some_and(|it| it.counts_deleted),
+        late_measures: known.map(|it| it.late_measures.clone()).unwrap_or_default(),
     }
 }
 
@@ -225,41 +230,45 @@ impl Predicate {
     }
 }
 
-/// Returns why a fold cannot keep its groups as they are. A condition that could not be compiled
-/// may read any column.
-fn obstacle(name: &str, fold: &Definition, condition: Option<&Condition>) -> Option<String> {
-    let may_read = |expression: &dyn Evaluate| {
-        condition.is_none_or(|it| !it.columns.is_disjoint(&columns_read(fold, expression)))
-    };
-    if fold.groups.iter().any(|group| may_read(&*group.expression)) {
-        return Some(format!(
-            "view \"{name}\" may have deleted values in its keys, and can find their groups only \
-             by a condition on plain columns of its GROUP BY alone, without subqueries or now()"
-        ));
-    }
-    let may_keep = |column: &&AggregateColumn| {
-        !has_only_measurements(column) || column.arguments.iter().any(|it| may_read(&**it))
-    };
-    let column = fold.aggregates.iter().filter(|it| keeps_arguments(it)).find(may_keep)?;
-    Some(format!(
-        "view \"{name}\" may have deleted values in the state of {}, which it can give up alone \
-         if it is replaced without that aggregate",
-        column.name
-    ))
-}
-
-/// Returns true if the arguments of an aggregate are amounts or times. An integer that is kept for
-/// its identity, as by `top_k` or `DISTINCT`, may be the number of a customer.
-fn has_only_measurements(column: &AggregateColumn) -> bool {
-    let takes_amounts = !column.call.keeps_values()
-        && matches!(column.call.aggregate, Aggregate::Min | Aggregate::Max | Aggregate::Model(_));
-    column.call.arguments.iter().all(|it| {
-        let is_amount = it.is_numeric() && (takes_amounts || !it.is_integer());
-        is_amount || it.is_temporal() || *it == DataType::Boolean
-    })
-}
-
 impl Condition {
+    /// Returns all values of its columns that satisfy the condition, if it names them.
+    pub(super) fn named_keys(&self, stream: &Stream) -> Result<Option<NamedKeys>, SqlError> {
+        let named = self.columns.iter().map(|name| self.filter.required_values(name));
+        let Some(named) = named.collect::<Option<Vec<ArrayRef>>>() else { return Ok(None) };
+        let count = named.iter().fold(1, |count: usize, values| count.saturating_mul(values.len()));
+        if ERASED_KEYS_MAX < count {
+            return Err(too_many_keys());
+        }
+
+        // Combine each value of a column with all values of the others.
+        let mut candidates = BTreeMap::new();
+        let mut stride = 1;
+        for (name, values) in self.columns.iter().zip(&named) {
+            let indexes = (0..count).map(|row| (row / stride % values.len()) as u64);
+            candidates.insert(name, take(values, &UInt64Array::from_iter_values(indexes), None)?);
+            stride *= values.len();
+        }
+
+        // Make an event of each combination. The condition reads none of the null columns.
+        let schema = nullable(self.fold.input.fields());
+        let columns = schema.fields().iter().map(|field| match candidates.get(field.name()) {
+            Some(values) => Arc::clone(values),
+            None => new_null_array(field.data_type(), count),
+        });
+        let events = conform(&schema, columns.collect(), count)?;
+        let Ok(verdicts) = self.filter.evaluate(&events) else { return Ok(None) };
+        let verdicts = cast(&verdicts, &DataType::Boolean)?;
+
+        // Keep those that satisfy it, in the types that views read.
+        let scanned = scan_schema(&stream.definition.schema);
+        let mut keys = NamedKeys::new();
+        for (name, values) in candidates {
+            let values = filter(&values, verdicts.as_boolean())?;
+            keys.insert(name.clone(), cast(&values, scanned.field_with_name(name)?.data_type())?);
+        }
+        Ok(Some(keys))
+    }
+
     /// Returns the grouping keys that are the columns of the condition, if all of those are keys.
     fn key_columns(&self, fold: &Definition) -> Option<BTreeSet<u16>> {
         let is_window = |index: usize| fold.window.is_some_and(|window| window.group == index);
@@ -307,10 +316,7 @@ impl Condition {
                     }
                 }
                 if keys_max < erased.hashes.len() {
-                    return Err(SqlError::invalid(format!(
-                        "one DELETE can erase {ERASED_KEYS_MAX} keys from the views of its stream; \
-                         divide it into several"
-                    )));
+                    return Err(too_many_keys());
                 }
             }
         }
@@ -418,7 +424,7 @@ async fn find_keys(
     let fold = Arc::clone(fold);
     let condition = condition.clone();
     let select = move || {
-        let mut erased = ErasedKeys { columns, hashes: BTreeSet::new() };
+        let mut erased = ErasedKeys { columns, ..ErasedKeys::default() };
         condition.select(&fold, &read.groups, &mut erased, keys_max).map(|()| erased)
     };
     let erased = tokio::task::spawn_blocking(select).await.map_err(broken)??;
@@ -426,53 +432,17 @@ async fn find_keys(
 }
 
 /// Returns the names of the columns that an expression of a fold reads.
-fn columns_read(fold: &Definition, expression: &dyn Evaluate) -> BTreeSet<String> {
+pub(super) fn columns_read(fold: &Definition, expression: &dyn Evaluate) -> BTreeSet<String> {
     let fields = fold.input.fields().iter().enumerate();
     let read = fields.filter(|(index, _)| expression.reads(*index));
     read.map(|(_, field)| field.name().clone()).collect()
 }
 
-/// Returns true if the state of an aggregate has some of its arguments as they are.
-fn keeps_arguments(column: &AggregateColumn) -> bool {
-    column.call.keeps_values()
-        || matches!(
-            column.call.aggregate,
-            Aggregate::Min
-                | Aggregate::Max
-                | Aggregate::First { .. }
-                | Aggregate::Last { .. }
-                | Aggregate::ArgMin
-                | Aggregate::ArgMax
-                | Aggregate::FrequentItems { .. }
-                | Aggregate::Model(_)
-        )
-}
-
-/// Returns the notice for a fold whose groups stay as they are.
-fn counting_notice(name: &str, fold: &Definition) -> String {
-    let effect = format!(
-        "view \"{name}\" does not group by the columns of the condition, so it keeps its history \
-         and goes on counting the events that satisfy it; REBUILD VIEW {name} WITH \
-         (accept_history_loss = true) gives up both"
-    );
-    let keys = fold.groups.iter().flat_map(|key| columns_read(fold, &*key.expression));
-    let keys = Vec::from_iter(BTreeSet::from_iter(keys)).join(", ");
-    if keys.is_empty() {
-        return effect;
-    }
-
-    // A condition finds groups only by the keys that are plain columns.
-    let plain = fold.groups.iter().enumerate().filter(|(index, key)| {
-        key.expression.is_trivial() && fold.window.is_none_or(|window| window.group != *index)
-    });
-    let plain = plain.flat_map(|(_, key)| columns_read(fold, &*key.expression));
-    let plain = Vec::from_iter(plain).join(" or ");
-    let remedy = if plain.is_empty() {
-        "only such a rebuild erases them".to_owned()
-    } else {
-        format!("erase their groups by a DELETE whose condition names only {plain}")
-    };
-    format!("{effect}. Its keys ({keys}) stay; if they identify a person, {remedy}")
+pub(super) fn too_many_keys() -> SqlError {
+    SqlError::invalid(format!(
+        "one DELETE can erase {ERASED_KEYS_MAX} keys from the views of its stream, counted once \
+         for each view, spelling and aggregate; divide it into several"
+    ))
 }
 
 /// Returns the error for a `DELETE` that a view can follow only by being built again.
@@ -483,6 +453,6 @@ pub(crate) fn refusal(name: &str, obstacle: &str) -> SqlError {
     ))
 }
 
-fn broken(error: impl std::fmt::Display) -> SqlError {
+pub(super) fn broken(error: impl std::fmt::Display) -> SqlError {
     SqlError::internal(format!("find the groups to erase: {error}"))
 }

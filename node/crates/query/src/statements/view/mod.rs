@@ -8,6 +8,7 @@ pub(crate) mod dataflow_erasure;
 pub(crate) mod dataflow_history;
 mod dataflow_measures;
 pub(crate) mod erasure;
+mod fold_erasure;
 pub(crate) mod healing;
 pub mod history;
 mod maintenance;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_views::dataflow::canonical;
-use alluvium_views::fold::{Evaluate, EvaluateError};
+use alluvium_views::fold::{Derivation, Evaluate, EvaluateError};
 use arrow::array::{ArrayRef, RecordBatch};
 
 /// An expression whose negative zeros become zero, and whose NaNs become the one that sorts last.
@@ -17,5 +17,9 @@ impl Evaluate for Canonical {
 
     fn reads(&self, column: usize) -> bool {
         self.0.reads(column)
+    }
+
+    fn derivation(&self, column: usize) -> Derivation {
+        self.0.derivation(column)
     }
 }

@@ -83,7 +83,7 @@ fn inline_into(
             ))
             .into());
         }
-        read.generations.push(view.id);
+        read.generations.push(view.id_in_plans());
         if INLINED_MAX < read.generations.len() {
             let reason = format!("the query reads views more than {INLINED_MAX} times");
             return Err(SqlError::unsupported(reason).into());

@@ -14,7 +14,7 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::Tree;
 use alluvium_views::fingerprint::hash;
 use alluvium_views::fold::{
-    AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
+    AggregateColumn, Definition, Derivation, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
 };
 use arrow::array::{ArrayRef, RecordBatch, new_empty_array};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
@@ -30,6 +30,7 @@ use datafusion::physical_expr::{PhysicalExpr, expressions};
 
 use super::aggregate_calls::{Call, call_of, grouping_sets_refusal};
 use super::flatten::flatten;
+use crate::views::derivation::derivation;
 use crate::views::evaluate_error;
 use crate::views::placeholder::stream_of;
 use crate::views::validation;
@@ -101,6 +102,10 @@ impl Evaluate for Physical {
 
     fn reads(&self, column: usize) -> bool {
         collect_columns(&self.0).iter().any(|read| read.index() == column)
+    }
+
+    fn derivation(&self, column: usize) -> Derivation {
+        derivation(&self.0, column, |spelling| Arc::new(Physical(spelling)))
     }
 
     fn required_values(&self, column: &str) -> Option<ArrayRef> {

@@ -73,6 +73,8 @@ impl ViewPart {
     /// `start`, arrives at the same groups as every other for which this is true.
     pub(crate) fn is_reproducible(&self, edit: &Edit, next: Offset, start: Offset) -> bool {
         match edit {
+            // What takes the place of an erased value depends on where the log begins.
+            Edit::Delete { cut, .. } if cut.0.is_empty() => false,
             // The values of deleted events may be gone, so they must have been folded before.
             Edit::Delete { .. } => {
                 let cut = self.cut(edit);

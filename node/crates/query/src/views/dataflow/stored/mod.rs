@@ -128,8 +128,10 @@ impl Planner<'_> {
             }
         }
         let Optimized { query, views, parts } = optimized;
-        let below =
-            views.with_horizon.into_iter().map(|(name, below)| (name, below.view.id, below.query));
+        let below = views
+            .with_horizon
+            .into_iter()
+            .map(|(name, below)| (name, below.view.id_in_plans(), below.query));
         let contents = Contents {
             inlined: views.generations,
             not_null,
@@ -167,7 +169,8 @@ impl Planner<'_> {
         // A view may have been renamed since, so its id finds it.
         let mut with_horizon = BTreeMap::new();
         for (name, id, query) in contents.below {
-            let below = self.views.with_horizon.values().find(|below| below.view.id == id);
+            let below =
+                self.views.with_horizon.values().find(|below| below.view.id_in_plans() == id);
             let view = Arc::clone(&below.ok_or(PlanError::Outdated)?.view);
             with_horizon.insert(name, HorizonView { view, query });
         }

@@ -1,0 +1,294 @@
+//! Plans a `DELETE` for a fold that does not group by the plain columns of its condition.
+//!
+//! The events may be gone, so this goes by the definition and by the keys that the condition names:
+//!
+//! - If the fold groups by spellings of those columns, the groups with the keys' spellings go.
+//! - Otherwise the groups stay, and the keys leave the aggregates that have them among their values.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use alluvium_base::crypto::sha256;
+use alluvium_core::lineage::ErasedKeys;
+use alluvium_sql::error::SqlError;
+use alluvium_views::aggregate::{Aggregate, AggregateMode};
+use alluvium_views::fold::{
+    AggregateColumn, Definition, Derivation, Evaluate, KeyHasher, is_decided_by_one_row,
+    is_measurement, spell, value_hashes,
+};
+use arrow::array::ArrayRef;
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
+
+use super::erasure::{Condition, NamedKeys, broken, columns_read, refusal};
+
+/// What a `DELETE` does to one fold.
+#[derive(Default)]
+pub(super) struct Effect {
+    pub erased: ErasedKeys,
+    /// True if all retained events must be folded again, into what has gone.
+    pub rereads: bool,
+    /// True if some groups go on counting the deleted events.
+    pub counts: bool,
+    pub notices: Vec<String>,
+}
+
+/// One fold, and the statement that it must follow.
+pub(super) struct Planner<'a> {
+    pub name: &'a str,
+    pub fold: &'a Arc<Definition>,
+    /// A condition that could not be compiled may read any column.
+    pub condition: Option<&'a Condition>,
+    pub keys: Option<&'a NamedKeys>,
+}
+
+/// What a grouping key or an argument has of the columns of the condition.
+enum Holding<'a> {
+    Nothing,
+    Key(Spelled<'a>),
+    /// It may reveal them, but cannot be searched.
+    Unknown,
+}
+
+/// One column of the condition, as an expression has it.
+struct Spelled<'a> {
+    column: &'a str,
+    values: &'a ArrayRef,
+    spelling: Option<Arc<dyn Evaluate>>,
+    is_total: bool,
+}
+
+impl Spelled<'_> {
+    fn value(&self, row: usize) -> Option<ArrayRef> {
+        let value = self.values.slice(row, 1);
+        match &self.spelling {
+            Some(spelling) => spell(&**spelling, &value),
+            None => Some(value),
+        }
+    }
+}
+
+impl<'a> Planner<'a> {
+    /// Plans the statement, or refuses it.
+    pub fn plan(&self) -> Result<Effect, SqlError> {
+        // Find the columns of the condition among the grouping keys.
+        let mut groups = BTreeMap::new();
+        let mut has_unknown = false;
+        for (group, index) in self.fold.groups.iter().zip(0..=u16::MAX) {
+            let is_window = self.fold.window.is_some_and(|it| it.group == usize::from(index));
+            match self.holding(&*group.expression, &group.data_type) {
+                Holding::Nothing => {}
+                Holding::Key(key) if !is_window => drop(groups.insert(index, key)),
+                Holding::Key(_) | Holding::Unknown => has_unknown = true,
+            }
+        }
+        let columns = self.keys.into_iter().flat_map(|keys| keys.keys().map(String::as_str));
+        let is_missing = |column: &&str| groups.values().all(|key| key.column != *column);
+        let missing = Vec::from_iter(columns.filter(is_missing));
+        let loses_groups = !groups.is_empty() && missing.is_empty();
+        let is_total = groups.values().all(|key| key.is_total);
+
+        // Unless all their events go with those groups, look among the values of the aggregates.
+        let counts = !(loses_groups && is_total);
+        let arguments = if counts { self.arguments(&missing)? } else { BTreeMap::new() };
+        let is_partial = !groups.is_empty() && !loses_groups && (arguments.is_empty() || !is_total);
+        if counts && (has_unknown || is_partial || (!is_total && 1 < groups.len())) {
+            return Err(self.refusal("its keys"));
+        }
+
+        let erased = self.erased_keys(&groups, &arguments)?;
+        let mut effect = Effect { erased, counts, ..Effect::default() };
+        let name = self.name;
+        if loses_groups {
+            effect.notices.push(groups_notice(name));
+        }
+        if groups.values().chain(arguments.values()).any(|key| key.spelling.is_some()) {
+            effect.rereads = true;
+            effect.notices.push(spelling_notice(name));
+        }
+        for aggregate in BTreeSet::from_iter(arguments.keys().map(|place| usize::from(place.0))) {
+            let column = &self.fold.aggregates[aggregate];
+            effect.rereads |= !column.call.keeps_values();
+            let mut notice = format!("view \"{name}\" loses the erased values in {}", column.name);
+            if is_decided_by_one_row(&column.call) {
+                notice += "; the best retained event, if there is one, takes the place of each";
+            }
+            effect.notices.push(notice);
+        }
+        if counts {
+            effect.notices.push(self.counting_notice());
+        }
+        Ok(effect)
+    }
+
+    fn holding(&self, expression: &dyn Evaluate, data_type: &DataType) -> Holding<'a> {
+        let mut holding = Holding::Nothing;
+        for (index, field) in self.fold.input.fields().iter().enumerate() {
+            if !expression.reads(index) || !self.may_read(field.name()) {
+                continue;
+            }
+            let named = self.keys.and_then(|keys| keys.get_key_value(field.name()));
+            let Some((column, values)) = named else { return Holding::Unknown };
+            match expression.derivation(index) {
+                Derivation::Identity { spelling, is_total } => {
+                    holding = Holding::Key(Spelled { column, values, spelling, is_total });
+                }
+                other if other.is_anonymous(is_measurement(data_type)) => {}
+                _ => return Holding::Unknown,
+            }
+        }
+        holding
+    }
+
+    fn may_read(&self, column: &str) -> bool {
+        self.condition.is_none_or(|condition| condition.columns.contains(column))
+    }
+
+    /// Returns the arguments whose values the state has, and which have the one column of the
+    /// condition that is `missing` from the grouping keys.
+    fn arguments(&self, missing: &[&str]) -> Result<BTreeMap<(u16, u16), Spelled<'a>>, SqlError> {
+        let mut found = BTreeMap::new();
+        let aggregates = self.fold.aggregates.iter().zip(0..=u16::MAX);
+        for (column, aggregate) in aggregates.filter(|(column, _)| keeps_arguments(column)) {
+            let call = &column.call;
+            let lists_values = call.input == AggregateMode::Values
+                && !matches!(call.aggregate, Aggregate::Model(_));
+            let arguments = column.arguments.iter().zip(&call.arguments).zip(0..=u16::MAX);
+            for ((expression, data_type), argument) in arguments {
+                match self.holding(&**expression, data_type) {
+                    Holding::Nothing => {}
+                    Holding::Key(key) if lists_values && missing == [key.column] => {
+                        found.insert((aggregate, argument), key);
+                    }
+                    _ => return Err(self.refusal(&format!("the state of {}", column.name))),
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Hashes each named key as the grouping keys, and any arguments, spell it.
+    fn erased_keys(
+        &self,
+        groups: &BTreeMap<u16, Spelled<'_>>,
+        arguments: &BTreeMap<(u16, u16), Spelled<'_>>,
+    ) -> Result<ErasedKeys, SqlError> {
+        let mut erased = ErasedKeys {
+            columns: groups.keys().copied().collect(),
+            hashes: BTreeSet::new(),
+            arguments: arguments.keys().copied().collect(),
+        };
+        let hasher = KeyHasher::new(Arc::clone(self.fold), &erased, sha256).map_err(broken)?;
+        let first = groups.values().chain(arguments.values()).next();
+        for row in 0..first.map_or(0, |key| key.values.len()) {
+            let values: Option<Vec<_>> = groups.values().map(|key| key.value(row)).collect();
+            let Some(values) = values else { continue };
+            let group = hasher.of_row(&values, 0).map_err(broken)?;
+            if arguments.is_empty() {
+                erased.hashes.insert(group);
+            }
+            for (place, key) in arguments {
+                let Some(value) = key.value(row) else { continue };
+                let call = &self.fold.aggregates[usize::from(place.0)].call;
+                let value = cast(&value, &call.arguments[usize::from(place.1)])?;
+                erased.hashes.extend(value_hashes(&[group], *place, &value, sha256)?);
+            }
+        }
+        Ok(erased)
+    }
+
+    /// Returns the notice for groups that stay.
+    fn counting_notice(&self) -> String {
+        let Planner { name, fold, .. } = *self;
+        let mut notice = format!(
+            "view \"{name}\" does not group by the columns of the condition, so it keeps its \
+             history and goes on counting the events that satisfy it; REBUILD VIEW {name} WITH \
+             (accept_history_loss = true) gives up both"
+        );
+
+        // A condition finds groups only by the columns that their keys identify.
+        let keys = list(fold.groups.iter().flat_map(|key| columns_read(fold, &*key.expression)));
+        let groups = fold.groups.iter().enumerate();
+        let groups = groups.filter(|(index, _)| fold.window.is_none_or(|it| it.group != *index));
+        let found = list(groups.filter_map(|(_, key)| self.identified(&*key.expression)));
+        if !keys.is_empty() {
+            notice += &format!(". Its keys ({keys}) stay; {}", remedy(&found));
+        }
+
+        let kept = fold.aggregates.iter().filter(|column| may_keep_names(column));
+        let kept = Vec::from_iter(kept.flat_map(|column| &column.arguments));
+        let values = kept.iter().flat_map(|it| columns_read(fold, &***it));
+        let values = list(values.filter(|column| !self.may_read(column)));
+        let found = list(kept.iter().filter_map(|it| self.identified(&***it)));
+        if !values.is_empty() {
+            notice +=
+                &format!(". The values in its aggregates ({values}) stay; {}", remedy(&found));
+        }
+        notice
+    }
+
+    /// Returns the column that an expression identifies, unless the condition reads it.
+    fn identified(&self, expression: &dyn Evaluate) -> Option<String> {
+        let mut fields = self.fold.input.fields().iter().enumerate();
+        let is_identity =
+            |index| matches!(expression.derivation(index), Derivation::Identity { .. });
+        let (_, field) = fields.find(|(index, _)| is_identity(*index))?;
+        (!self.may_read(field.name())).then(|| field.name().clone())
+    }
+
+    fn refusal(&self, place: &str) -> SqlError {
+        let obstacle = format!(
+            "view \"{}\" may have deleted values in {place}, and can find them only by a condition \
+             with = or IN on columns that it stores together, as they are or in another spelling",
+            self.name
+        );
+        refusal(self.name, &obstacle)
+    }
+}
+
+/// Returns the notice for a fold that loses groups.
+pub(super) fn groups_notice(name: &str) -> String {
+    format!(
+        "view \"{name}\" loses the groups that satisfy the condition, with their history; its \
+         other groups keep theirs"
+    )
+}
+
+/// Returns the notice for a view that has a key only in another spelling.
+pub(super) fn spelling_notice(name: &str) -> String {
+    format!(
+        "view \"{name}\" has the erased keys in another spelling, such as lower case; a key that \
+         it spells alike keeps only its retained events"
+    )
+}
+
+fn remedy(columns: &str) -> String {
+    if columns.is_empty() {
+        return "if they identify a person, only such a rebuild erases them".to_owned();
+    }
+    let columns = columns.replace(", ", " or ");
+    format!(
+        "if they identify a person, erase them by a DELETE whose condition names only {columns}"
+    )
+}
+
+fn list(columns: impl Iterator<Item = String>) -> String {
+    Vec::from_iter(BTreeSet::from_iter(columns)).join(", ")
+}
+
+/// Returns true if the state of an aggregate has some of its arguments as they are.
+fn keeps_arguments(column: &AggregateColumn) -> bool {
+    column.call.keeps_values()
+        || is_decided_by_one_row(&column.call)
+        || matches!(column.call.aggregate, Aggregate::FrequentItems { .. } | Aggregate::Model(_))
+}
+
+/// Returns true if an aggregate keeps more than amounts and times. An integer that is kept for its
+/// identity, as by `top_k` or `DISTINCT`, may be the number of a customer.
+fn may_keep_names(column: &AggregateColumn) -> bool {
+    let call = &column.call;
+    let takes_amounts =
+        matches!(call.aggregate, Aggregate::Min | Aggregate::Max | Aggregate::Model(_));
+    let is_name = |it: &DataType| !is_measurement(it) || (it.is_integer() && !takes_amounts);
+    keeps_arguments(column) && call.arguments.iter().any(is_name)
+}

@@ -1,0 +1,112 @@
+//! Computes the input of an operator again, from the state of the operators before it.
+
+use super::changes::Changes;
+use super::context::{Context, Limits, StepError};
+use super::deferred::Deferred;
+use super::erasure::{Entry, counted, decode};
+use super::erasure_keys::retracted;
+use super::graph::{Graph, NodeId, Operator};
+use super::join::{Position, UnpairedRows};
+use super::state::{Copies, Space, Stored};
+use super::{map, upsert};
+
+/// The way of some rows to an input of a node.
+#[derive(Clone, Debug)]
+pub(super) struct Route {
+    /// The node whose state has the rows, and the map that lists them.
+    pub origin: NodeId,
+    pub part: u16,
+    /// The nodes without state in between, from the last to the first.
+    through: Vec<NodeId>,
+    pub node: NodeId,
+    pub input: usize,
+}
+
+/// Returns the routes of all rows of an input, if the state has them.
+pub(super) fn routes(graph: &Graph, node: NodeId, input: usize) -> Option<Vec<Route>> {
+    let mut routes = Vec::new();
+    let mut open = vec![(graph.nodes[node].inputs[input], Vec::new())];
+    while let Some((origin, mut through)) = open.pop() {
+        let expiry = &graph.expiry;
+        if expiry.lifetimes.iter().any(|it| it.node == origin)
+            || expiry.outlets.iter().any(|it| it.node == origin)
+        {
+            return None;
+        }
+        let part = match &graph.nodes[origin].operator {
+            Operator::Filter(_) | Operator::Project(_) | Operator::Unnest(_) | Operator::Union => {
+                through.push(origin);
+                open.extend(graph.nodes[origin].inputs.iter().map(|it| (*it, through.clone())));
+                continue;
+            }
+            Operator::Constant(_) | Operator::Upsert(_) | Operator::Group(_) => 0,
+            Operator::Join(join)
+                if join.keeps_append_only()
+                    && (join.bands.is_none() || join.inputs[0].has_plain_key()) =>
+            {
+                u16::from(join.inputs[1].unpaired == UnpairedRows::Matched)
+            }
+            _ => return None,
+        };
+        routes.push(Route { origin, part, through, node, input });
+    }
+    Some(routes)
+}
+
+impl Route {
+    /// Returns the rows that some entries of the origin give the input. If the pairs of a join
+    /// exceed a slice, `position` is set, and the next call must get the same entries.
+    pub fn rows(
+        &self,
+        graph: &Graph,
+        entries: &[Entry],
+        position: &mut Option<Position>,
+        stored: &dyn Stored,
+        limits: &Limits,
+    ) -> Result<Changes, StepError> {
+        // Rows that fail are in quarantine already, so the contexts are dropped.
+        let origin = &graph.nodes[self.origin];
+        let mut rows = match &origin.operator {
+            Operator::Constant(rows) => Changes::inserting(&origin.schema, rows)?,
+            _ if entries.is_empty() => Changes::none(&origin.schema),
+            Operator::Group(group) => retracted(group.retractions(entries)?.0),
+            Operator::Upsert(table) => {
+                let rows = entries.iter().map(|(_, value)| upsert::decode(value).map(|it| it.1));
+                let rows = table.output.decode(rows.collect::<Result<Vec<_>, _>>()?)?;
+                Changes::inserting(&origin.schema, &rows)?
+            }
+            Operator::Join(join) if join.shows_pairs => {
+                let left = counted(decode(graph, self.origin, 0, entries)?, entries);
+                let right = Space::new(stored, self.origin as u16, 1);
+                let slice_bytes = limits.slice_bytes.min(limits.bytes_max / 8);
+                let limits = Limits { slice_bytes, ..limits.clone() };
+                join.pairs_of(&origin.schema, &left, &right, position, &mut Context::new(&limits))?
+            }
+            // A semi join shows the rows that have a degree.
+            _ => {
+                let mut matched = entries.to_vec();
+                matched.retain(|(_, value)| Copies::decode(value).note != 0);
+                let rows =
+                    counted(decode(graph, self.origin, self.part.into(), &matched)?, &matched);
+                let shown = &rows.rows.columns()[..origin.schema.fields().len()];
+                Changes::of(&origin.schema, shown.to_vec(), rows.weights)?
+            }
+        };
+
+        let limits = Limits { slice_bytes: usize::MAX, ..limits.clone() };
+        let context = &mut Context::new(&limits);
+        for id in self.through.iter().rev() {
+            let schema = &graph.nodes[*id].schema;
+            rows = match &graph.nodes[*id].operator {
+                _ if rows.is_empty() => Changes::none(schema),
+                Operator::Filter(condition) => map::filter(condition, &rows, context)?,
+                Operator::Project(columns) => map::project(columns, schema, &rows, context)?,
+                Operator::Unnest(unnest) => {
+                    unnest.apply(schema, &rows, &mut Deferred::new(stored, *id as u16), context)?
+                }
+                _ => map::union(schema, &[&rows])?,
+            };
+        }
+        Ok(rows)
+    }
+}

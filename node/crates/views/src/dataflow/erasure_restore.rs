@@ -1,0 +1,92 @@
+//! Gives the state back what a removal has taken from events that are not deleted.
+//!
+//! The events come again, and a [`Guard`] at the first place that stores them admits what is missing.
+//!
+//! A top N has all copies of a row, or has forgotten it. Equal rows may come in different steps, so
+//! it keeps a *tally* of the copies that have come again, and takes those beyond the stored ones.
+//! The tally is in the map of subtotals, which a top N does not use, until the erasure ends.
+
+use arrow::error::ArrowError;
+
+use super::calls::Edit;
+use super::changes::Changes;
+use super::context::{Context, StepError};
+use super::deferred::Deferred;
+use super::erasure::Eraser;
+use super::erasure_plan::{Guard, Port};
+use super::graph::{NodeId, Operator};
+use super::state::{Copies, Space};
+use super::window::Window;
+
+/// The map of a window that has the tally.
+pub(super) const TALLY_PART: u16 = 1;
+
+impl Eraser {
+    /// Returns the rows that pass a port when they come again.
+    pub(super) fn admit(&self, port: Port, rows: Changes) -> Result<Changes, ArrowError> {
+        match self.plan.guards.get(&port) {
+            Some(Guard::Nothing) => Ok(Changes::none(rows.rows.schema_ref())),
+            Some(Guard::Erased(finder)) => self.keys.select(finder, &rows, true),
+            Some(Guard::Values(_) | Guard::Missing) | None => Ok(rows),
+        }
+    }
+
+    /// Returns true if an operator takes rows that come again through [`Eraser::refill`].
+    pub(super) fn refills(&self, node: NodeId) -> bool {
+        let guard = self.plan.guards.get(&Port::Input(node, 0));
+        matches!(guard, Some(Guard::Values(_) | Guard::Missing))
+    }
+
+    /// Applies what an operator lacks of some rows, and returns the changes of its output.
+    pub(super) fn refill(
+        &self,
+        (node, operator): (NodeId, &Operator),
+        input: &Changes,
+        spaces: &mut [Space<'_>],
+        deferred: &mut Deferred<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        match (operator, &self.plan.guards[&Port::Input(node, 0)]) {
+            (Operator::Window(window), _) => top_up(window, input, spaces, deferred, context),
+            (Operator::Group(group), Guard::Values(finders)) => {
+                let mut edits = vec![Edit::Keep; group.calls.len()];
+                for (call, finder) in finders {
+                    // One value decides an aggregate that forgets, however often it comes.
+                    let forgets = group.calls[*call].forgets();
+                    let found = self.keys.find(finder, input.rows.columns())?;
+                    edits[*call] = Edit::Add(found.into_iter().map(|it| it || forgets).collect());
+                }
+                group.edit(input, Some(&edits), spaces, context)
+            }
+            _ => unreachable!("no other operator is refilled"),
+        }
+    }
+}
+
+fn top_up(
+    window: &Window,
+    input: &Changes,
+    spaces: &mut [Space<'_>],
+    deferred: &mut Deferred<'_>,
+    context: &mut Context<'_>,
+) -> Result<Changes, StepError> {
+    let sorted = window.rows.consolidate(input)?;
+    let keys = Vec::from_iter((0..sorted.changes.len()).map(|row| sorted.bytes(row)));
+    let count = |value: &Option<Vec<u8>>| value.as_deref().map_or(0, |it| Copies::decode(it).count);
+
+    // Insert the copies beyond the stored ones.
+    let stored = spaces[0].get(&keys)?;
+    let tally = spaces[usize::from(TALLY_PART)].get(&keys)?;
+    let mut missing = sorted.changes.clone();
+    for (row, weight) in missing.weights.iter_mut().enumerate() {
+        *weight = (count(&tally[row]) + *weight - count(&stored[row])).clamp(0, *weight);
+    }
+    let output = window.apply(&missing, spaces, deferred, context)?;
+
+    // A row beyond the bound never returns, so it needs no tally.
+    let stored = spaces[0].get(&keys)?;
+    let kept = (0..keys.len()).filter(|row| stored[*row].is_some());
+    let seen = kept.map(|row| (keys[row].to_vec(), Copies::of(sorted.changes.weights[row])));
+    spaces[usize::from(TALLY_PART)].add(seen.collect())?;
+    Ok(output)
+}

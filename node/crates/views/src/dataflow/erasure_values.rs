@@ -1,0 +1,122 @@
+//! Lists the values that an aggregate has stored, as the rows of its input that would supply them.
+
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, BooleanArray, new_null_array};
+use arrow::datatypes::SchemaRef;
+
+use super::calls::{Call, Method};
+use super::changes::Changes;
+use super::codec::{KeyCodec, ascending};
+use super::context::StepError;
+use super::erasure::Entry;
+use super::erasure_columns::{Trace, Value};
+use super::group::{self, Group};
+use super::state::{Copies, StorageError};
+use crate::aggregate::retractable::Totals;
+use crate::aggregate::{Aggregate, AggregateCall, AggregateMode, States};
+
+impl Call {
+    /// Returns true if [`Group::stored_values`] can list the values.
+    pub(super) fn lists_values(&self) -> bool {
+        let has_values = match self.method {
+            Method::Totals => self.call.distinct,
+            Method::Folded => matches!(self.call.aggregate, Aggregate::Min | Aggregate::Max),
+            Method::First { .. } | Method::Recomputed => true,
+        };
+        has_values && self.call.input == AggregateMode::Values
+    }
+
+    /// Returns what the result has of an erased key.
+    pub(super) fn result_of(&self, input: &Trace) -> Value {
+        use Aggregate::{ArgMax, ArgMin, First, FrequentItems, Last, Max, Min, Model};
+        let kept = input.of(self.kept_arguments());
+        if !kept.reveals() {
+            return Value::Other;
+        }
+        match (&self.call.aggregate, kept.columns[0]) {
+            _ if self.call.output == AggregateMode::State => Value::Computed,
+            (Min | Max | First { .. } | Last { .. } | ArgMin | ArgMax, value)
+                if value.reveals() =>
+            {
+                value
+            }
+            (FrequentItems { .. }, Value::Key { form, .. }) => Value::Counters { form },
+            (FrequentItems { .. } | Model(_), _) => Value::Computed,
+            _ => Value::Other,
+        }
+    }
+
+    /// Consumes the state of each group, if the call keeps that in the group's entry. Returns the
+    /// states if they are folded.
+    fn take_inline(&self, stored: &mut [&[u8]]) -> Result<Option<Box<dyn States>>, StepError> {
+        if self.method == Method::Totals {
+            Totals::read(&self.call, stored)?;
+        }
+        if self.method != Method::Folded {
+            return Ok(None);
+        }
+        let call = AggregateCall { output: AggregateMode::Values, ..self.call.clone() };
+        let mut states = call.states().map_err(|error| StorageError(error.to_string()))?;
+        states.resize(stored.len());
+        for (slot, bytes) in (0..).zip(stored) {
+            states.merge(slot, bytes)?;
+        }
+        Ok(Some(states))
+    }
+}
+
+impl Group {
+    /// Returns the map that has the values of a call.
+    pub(super) fn part_of(&self, call: usize) -> u16 {
+        if self.calls[call].method == Method::Folded { 0 } else { 1 + call as u16 }
+    }
+
+    /// Returns a row of `input` for each entry of that map, with the keys of its group and the
+    /// arguments of the call. The other columns are null.
+    pub(super) fn stored_values(
+        &self,
+        index: usize,
+        input: &SchemaRef,
+        entries: &[Entry],
+    ) -> Result<Changes, StepError> {
+        let call = &self.calls[index];
+        let mut columns = null_columns(input, entries.len());
+        let mut order = ascending(0..self.key_count());
+        let mut weights = vec![1; entries.len()];
+        if call.method == Method::Folded {
+            columns[call.arguments.start] = self.folded_values(index, entries)?;
+        } else {
+            let arguments = call.values.all.keys.iter();
+            order.extend(arguments.map(|(it, options)| (call.arguments.start + it, *options)));
+            weights = entries.iter().map(|(_, value)| Copies::decode(value).count).collect();
+        }
+
+        let codec = KeyCodec::new(input, order)?;
+        let decoded = codec.decode(entries.iter().map(|(key, _)| key.as_slice()))?;
+        for ((column, _), values) in codec.keys.iter().zip(decoded) {
+            columns[*column] = values;
+        }
+        if let Some(filter) = call.filter {
+            columns[filter] = Arc::new(BooleanArray::from(vec![true; entries.len()]));
+        }
+        Ok(Changes::of(input, columns, weights)?)
+    }
+
+    /// Returns the result of a folded call for each entry of a group.
+    fn folded_values(&self, index: usize, entries: &[Entry]) -> Result<ArrayRef, StepError> {
+        let malformed = || StorageError("the entry of a group is malformed".into());
+        let stored = entries.iter().map(|(_, entry)| group::inline_states(entry));
+        let mut stored = stored.collect::<Option<Vec<_>>>().ok_or_else(malformed)?;
+        let mut states = None;
+        for call in &self.calls[..=index] {
+            states = call.take_inline(&mut stored)?;
+        }
+        Ok(states.ok_or_else(malformed)?.finish(&Vec::from_iter(0..entries.len() as u32))?)
+    }
+}
+
+/// Returns the columns of rows that have only nulls.
+pub(super) fn null_columns(schema: &SchemaRef, rows: usize) -> Vec<ArrayRef> {
+    schema.fields().iter().map(|field| new_null_array(field.data_type(), rows)).collect()
+}
