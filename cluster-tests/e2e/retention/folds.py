@@ -41,7 +41,7 @@ class FoldCase(unittest.TestCase):
         for customer in (ANN, "bob"):
             self.order(node, customer, 100)
         for name in ("lifetime", *views):
-            node.sql(f"TABLE {name}")
+            node.sql(f"SELECT count(*) FROM {name}")
         return nodes
 
     def order(self, node: Node, customer: str, cents: int, days_ago: int = 0) -> None:

@@ -75,6 +75,14 @@ class ErasedValues(FoldCase):
         node.sql(ERASE)
         self.assert_view(node, "least", (5, "bob"))
 
+    def test_sessions_stay(self) -> None:
+        query = """SELECT item, session(at, INTERVAL '1 hour') AS start, count(*) AS n,
+            count(DISTINCT customer) AS buyers, min(customer) AS least FROM orders GROUP BY 1, 2"""
+        [node] = self.start(1, visits=query)
+        node.sql(ERASE)
+        self.assert_rows(node, "SELECT item, n, buyers FROM visits", (9, 3, 2), (1, 2, 1))
+        self.assert_rows(node, "SELECT least FROM visits WHERE item = 1", ("bob",))
+
     def test_a_condition_on_a_key_and_a_value(self) -> None:
         [node] = self.start(1, items="SELECT item, count(DISTINCT customer) FROM orders GROUP BY 1")
         node.sql("DROP MATERIALIZED VIEW lifetime")

@@ -11,6 +11,7 @@ from transactions.cluster import killed, started
 from .case import FLAGS
 from .folds import ANN
 from .test_dataflow_erasure import HER_NAME
+from .test_erased_values import COUNTERS
 from .test_erasure import ERASE, state_files_with
 from .test_long_lived_erasure import CLICKS, EVENTS, HORIZON, PRICED, PRICES, RETAINED, TIMED
 
@@ -43,7 +44,7 @@ class ShapeCase(unittest.TestCase):
             node.sql(statement)
         for name, rest in views.items():
             node.sql(f"CREATE MATERIALIZED VIEW {name} {rest}")
-            once_available(partial(node.sql, f"TABLE {name}"))
+            once_available(partial(node.sql, f"SELECT count(*) FROM {name}"))
         self.add(*EXPIRED)
         for each in self.nodes:
             until(partial(self.has_expired, each))
@@ -81,13 +82,13 @@ class Unbounded(ShapeCase):
             frequent=f"{DATAFLOW} SELECT top_k(customer, 9) AS top FROM orders",
             recent="""AS SELECT count(*) AS n, count(DISTINCT customer) AS buyers FROM orders
                 WHERE at > now() - INTERVAL '3 days'""",
-            spelled=f"{DATAFLOW} SELECT upper(customer) AS c, count(*) FROM orders GROUP BY 1",
+            spelled=f"{DATAFLOW} SELECT upper(customer) AS c, count(*) AS n FROM orders GROUP BY 1",
         )
         self.assertIn('"items" loses the erased values', self.erase())
         self.check("TABLE items", (1, 3, 2, None, None, 1, 2), (2, 4, 2, "dan", "dan", 0, 1))
         counts = [("bob", 1), ("cy", 1), ("dan", 2), ("eve", 1)]
-        self.check("SELECT c['value'], c['count'] FROM (SELECT unnest(top) c FROM frequent) f", *counts)
-        self.check("SELECT lower(c), count FROM spelled", *counts)
+        self.check(COUNTERS, *counts)
+        self.check("SELECT lower(c), n FROM spelled", *counts)
         self.check("TABLE recent", (5, 4))
         self.check_disk()
         self.add((ANN, 2, 1, 24))
@@ -108,7 +109,7 @@ class Unbounded(ShapeCase):
         self.start(
             "CREATE STREAM labels (item INT, label TEXT)",
             "INSERT INTO labels VALUES (1, 'one'), (2, 'two')",
-            most=f"""AS SELECT label, count(*), max(cents), min(customer) {joined} GROUP BY label""",
+            most=f"AS SELECT label, count(*), max(cents), min(customer) {joined} GROUP BY label",
             best=f"AS SELECT customer, label, cents {joined} ORDER BY cents DESC LIMIT 2",
             huge=f"AS SELECT count(*), max(customer) {joined} WHERE cents > 700",
             known="AS SELECT min(customer) FROM orders WHERE item IN (SELECT item FROM labels)",
@@ -120,11 +121,38 @@ class Unbounded(ShapeCase):
         self.check("TABLE known", ("bob",))
         self.check_disk()
 
-    def test_rows_without_her_key_stay_until_a_condition_names_them(self) -> None:
-        self.start(large="AS SELECT item, cents FROM orders WHERE cents > 450")
+    def test_state_and_events_that_take_many_steps(self) -> None:
+        self.start(
+            "CREATE STREAM labels (item INT, label INT)",
+            "INSERT INTO labels SELECT 2, n FROM generate_series(1, 20) g(n)",
+            best=BEST,
+            most="""AS SELECT count(*), max(cents), min(customer) FROM orders
+                JOIN labels USING (item) WHERE cents > 0""",
+            sharded="""WITH (shards = 2) AS SELECT item, count(DISTINCT customer), min(customer)
+                FROM orders WHERE cents > 0 GROUP BY item""",
+        )
+        # Ann displaces all others. The equal orders of Dan are far apart.
+        guests = "'g' || n, 2, (n <= 3000)::INT, now() FROM generate_series(1, 70000) g(n)"
+        self.node.sql(f"INSERT INTO orders SELECT {guests}")
+        self.add((ANN, 2, 700, 24), (ANN, 2, 600, 24), ("dan", 2, 300, 25))
+        self.erase()
+        self.check("TABLE best", ("dan", 300), ("dan", 300), ("dan", 300), ("eve", 100))
+        self.check("TABLE most", (3004 * 20, 300, "dan"))
+        self.check("TABLE sharded", (1, 2, None), (2, 3002, "dan"))
+
+    def test_rows_without_her_key_are_found_by_their_events_or_values(self) -> None:
+        self.start(
+            *PRICES,
+            "INSERT INTO prices VALUES (2, 20)",
+            large="AS SELECT item, cents FROM orders WHERE cents > 450",
+            priced="AS SELECT price FROM orders JOIN prices USING (item) WHERE cents > 450",
+        )
+        # These give the same row as an order of Bob's.
+        self.add((ANN, 1, 500, 24), (ANN, 1, 500, 25))
         self.assertRegex(self.erase(), r'"large" cannot find .* \(cents, item\) stays')
-        self.check("TABLE large", (1, 900), (1, 500), (2, 800))
-        self.node.sql("DELETE FROM orders WHERE cents IN (800, 900)")
+        self.check("TABLE large", (1, 900), (1, 500))
+        self.check("TABLE priced", (10,), (10,))
+        self.node.sql("DELETE FROM orders WHERE cents = 900")
         self.check("TABLE large", (1, 500))
 
     def test_the_other_inputs_of_a_union_keep_their_rows(self) -> None:
@@ -187,6 +215,27 @@ class Bounded(ShapeCase):
         self.add(("fay", 2, 7, 21), ("fay", 3, 1, 45))
         self.add(("w", 4, 0, 45), stream="clicks")
         self.check(f"{shown} recent", ("z", "fay", 7), ("w", None, 0))
+
+    def test_totals_duplicates_and_the_right_side_of_an_asof_join(self) -> None:
+        visits = f"SELECT DISTINCT {START} AS start, customer FROM orders"
+        self.start(
+            CLICKS,
+            buyers=f"{HORIZON} AS SELECT start, count(*) AS n FROM ({visits}) v GROUP BY 1",
+            once=f"""{HORIZON} AS SELECT DISTINCT ON (item, at) customer, cents, at FROM orders
+                ORDER BY item, at, cents DESC""",
+            latest=f"""{HORIZON} AS SELECT c.item, c.at, o.customer, o.cents FROM clicks c
+                ASOF JOIN orders o MATCH_CONDITION (c.at >= o.at) ON c.customer = o.customer""",
+        )
+        self.add(("eve", 2, 5, 21))
+        self.add((ANN, 7, 0, 3), ("bob", 8, 0, 3), (ANN, 9, 0, 30), stream="clicks")
+        latest = "SELECT item, customer, cents FROM latest"
+        self.check(latest, (7, ANN, 900), (8, "bob", 500), (9, ANN, 800))
+        self.erase()
+        self.check("SELECT n FROM buyers", (3,), (2,))
+        self.check("SELECT cents FROM once", (500,), (400,), (5,), (300,), (100,))
+        self.check(latest, (7, None, None), (8, "bob", 500), (9, None, None))
+        self.add((ANN, 2, 6, 29))
+        self.check(latest, (7, None, None), (8, "bob", 500), (9, ANN, 6))
 
     def test_a_union_of_streams(self) -> None:
         both = "SELECT customer, at FROM orders UNION ALL SELECT customer, at FROM clicks"

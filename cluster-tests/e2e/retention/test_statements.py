@@ -29,7 +29,7 @@ class Statements(Case):
             "REBUILD VIEW shelves",
             "CREATE OR REPLACE MATERIALIZED VIEW large AS SELECT id FROM paid",
             "CREATE OR REPLACE VIEW paid AS SELECT id, cents FROM orders",
-            "DELETE FROM orders WHERE id = 31",
+            "DELETE FROM orders WHERE id > 30",
             "BEGIN; DELETE FROM orders WHERE id = 31; COMMIT",
             "ALTER STREAM orders ALTER id DROP NOT NULL",
         ]:

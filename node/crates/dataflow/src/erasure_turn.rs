@@ -1,4 +1,5 @@
-//! Lets one copy apply an erasure whose result depends on its position. The others import its state.
+//! Lets one copy apply an erasure whose result depends on its position. The others import its
+//! state.
 //!
 //! The holders of a shard are in the order of their nodes. A copy erases by itself only if no other
 //! has done so, and no holder before it has a copy.

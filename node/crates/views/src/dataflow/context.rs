@@ -39,6 +39,22 @@ pub struct Limits {
     pub sweep_mutant: Option<SweepMutant>,
 }
 
+impl Limits {
+    /// Returns limits that no step reaches.
+    pub(super) fn none() -> Limits {
+        Limits {
+            bytes_max: usize::MAX,
+            slice_bytes: usize::MAX,
+            is_smallest: true,
+            reports_drops: false,
+            writes_subtotals: false,
+            stop: Arc::default(),
+            mutant: None,
+            sweep_mutant: None,
+        }
+    }
+}
+
 /// Alters the output of an operator.
 pub type Mutant = fn(&Operator, &mut Changes);
 

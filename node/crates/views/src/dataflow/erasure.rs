@@ -24,6 +24,7 @@ use super::erasure_keys::{HashKey, Keys, retracted};
 use super::erasure_plan::{Action, ErasurePlan, Guard, Port, Task};
 use super::erasure_replay::Route;
 use super::erasure_restore::TALLY_PART;
+use super::erasure_rows::MARKS_PART;
 use super::erasure_trace::Obstacle;
 use super::erasure_values::null_columns;
 use super::expiry::Expiring;
@@ -106,7 +107,8 @@ impl Eraser {
     /// # Errors
     /// Fails if [`Graph::plan_erasure`] does.
     pub fn new(graph: &Graph, erasure: &Erasure, hash: HashKey) -> Result<Eraser, Obstacle> {
-        let plan = graph.plan_erasure(&erasure.sources)?;
+        let mut plan = graph.plan_erasure(&erasure.sources)?;
+        plan.add_row_tasks(&erasure.sources);
         let keys = Keys { hashes: erasure.keys.clone(), hash };
         Ok(Eraser { sources: erasure.sources.clone(), keys, plan })
     }
@@ -218,6 +220,14 @@ impl Slice<'_> {
             _ if self.entries.is_empty() => Ok(Found::Nothing),
             Task::Purge(purge) => self.purge(purge),
             Task::Site { node, input, action } => self.site(*node, *input, action),
+            Task::Rows { node, input } => {
+                let rows =
+                    counted(decode(self.graph, *node, *input, &self.entries)?, &self.entries);
+                let mut marks = Space::new(self.stored, OUTPUT_NODE, MARKS_PART);
+                let changes = self.keys.subtract((*node, *input), &rows, &mut marks)?;
+                self.finish(self.graph.nodes.len(), vec![marks]);
+                Ok(Found::At(Port::Input(*node, *input), changes))
+            }
             Task::Outlet { outlet, part, action } => {
                 let outlet = &self.graph.expiry.outlets[*outlet];
                 let rows = outlet.rows.decode(self.entries.iter().map(|(key, _)| item_of(key)))?;
@@ -346,10 +356,13 @@ pub fn finish_erasure(
     let mut bytes_left = usize::MAX;
     free(&mut reasons, &[], &mut bytes_left)?;
     reasons.insert(ERASED_REASON.into(), Copies::of(progress.quarantined));
+    let mut marks = Space::new(stored, OUTPUT_NODE, MARKS_PART);
+    free(&mut marks, &[], &mut bytes_left)?;
 
     let mut writes = Writes::default();
     let usage = progress.usage.last_mut().expect("a state without steps needs no erasure");
     reasons.finish(&mut writes, usage);
+    marks.finish(&mut writes, usage);
     progress.erased = id;
     Ok(writes)
 }
@@ -433,8 +446,10 @@ impl Revision<'_> {
 fn space_of<'a>(graph: &Graph, task: &Task, stored: &'a dyn Stored) -> Space<'a> {
     let (node, part) = match task {
         Task::Purge(purge) => return purge.space(graph, stored),
-        Task::Site { node, .. } if *node == graph.nodes.len() => (OUTPUT_NODE.into(), ROWS_PART),
-        Task::Site { node, input, .. } => (*node, *input as u16),
+        Task::Site { node, .. } | Task::Rows { node, .. } if *node == graph.nodes.len() => {
+            (OUTPUT_NODE.into(), ROWS_PART)
+        }
+        Task::Site { node, input, .. } | Task::Rows { node, input } => (*node, *input as u16),
         Task::Outlet { outlet, part, .. } => (graph.expiry.outlets[*outlet].node, *part as u16),
         Task::Values { node, call, .. } => (*node, group_at(graph, *node).part_of(*call)),
         Task::Rebuild(route) | Task::Restore(route) => (route.origin, route.part),

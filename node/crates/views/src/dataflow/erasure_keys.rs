@@ -1,8 +1,8 @@
 //! Recognizes erased keys in rows, by their hashes.
 //!
 //! A key has several *forms*. Form 0 is the key itself, and each other is a
-//! [spelling](crate::fold::Derivation) of it, such as its lower case. The number of the form is part
-//! of the hash, so that the lower case of one key is not taken for another key.
+//! [spelling](crate::fold::Derivation) of it, such as its lower case. The number of the form is
+//! part of the hash, so that the lower case of one key is not taken for another key.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(super) struct Keys {
 }
 
 /// Returns the hash of each row of some columns, which have a key in this form.
-pub(crate) fn key_hashes(
+pub(super) fn key_hashes(
     columns: &[ArrayRef],
     form: usize,
     hash: HashKey,

@@ -62,6 +62,8 @@ pub(super) enum Task {
     Purge(Purge),
     /// Changes what an operator, or the result, has stored of an input.
     Site { node: NodeId, input: usize, action: Action },
+    /// Retracts [single rows](super::erasure_rows) that an input has stored.
+    Rows { node: NodeId, input: usize },
     /// Changes the rows in a schedule of the outlet with this index.
     Outlet { outlet: usize, part: SchedulePart, action: Action },
     /// Removes values from one aggregate of all groups.

@@ -1,6 +1,7 @@
 //! Gives the state back what a removal has taken from events that are not deleted.
 //!
-//! The events come again, and a [`Guard`] at the first place that stores them admits what is missing.
+//! The events come again, and a [`Guard`] at the first place that stores them admits what is
+//! missing.
 //!
 //! A top N has all copies of a row, or has forgotten it. Equal rows may come in different steps, so
 //! it keeps a *tally* of the copies that have come again, and takes those beyond the stored ones.

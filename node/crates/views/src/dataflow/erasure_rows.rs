@@ -103,7 +103,8 @@ impl Keys {
         for (index, row) in key_hashes(stored.rows.columns(), 0, self.hash)?.iter().enumerate() {
             let of_copy = |copy: i64| copy_hash(row, place, copy, self.hash);
             let copies = stored.weights[index];
-            let erased = (0..copies).find(|it| !self.hashes.contains(&of_copy(*it))).unwrap_or(copies);
+            let erased =
+                (0..copies).find(|it| !self.hashes.contains(&of_copy(*it))).unwrap_or(copies);
             if 0 < erased && marks.get(&[&of_copy(0)])?[0].is_none() {
                 marks.insert(of_copy(0).to_vec(), Copies::of(1));
                 rows.push(index as u32);

@@ -8,13 +8,12 @@ use std::sync::Arc;
 use alluvium_core::lineage::{ErasedKeys, KeyHash};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::and;
-use arrow::error::ArrowError;
 
 use super::definition::{AggregateColumn, Definition, Evaluate, EvaluateError};
 use super::error::{CorruptState, FoldError};
 use super::inherit::{HashKey, KeyHasher, Never, failed};
 use crate::aggregate::{Aggregate, AggregateCall, StateError, States};
-use crate::dataflow::key_hashes;
+use crate::group::{KeyCodec, KeyColumn, KeyError};
 
 /// The values that the aggregates of one fold lose.
 #[derive(Debug)]
@@ -48,10 +47,14 @@ pub fn value_hashes(
     (aggregate, argument): (u16, u16),
     values: &ArrayRef,
     hash: HashKey,
-) -> Result<Vec<KeyHash>, ArrowError> {
+) -> Result<Vec<KeyHash>, KeyError> {
     let place = [aggregate.to_le_bytes(), argument.to_le_bytes()].concat();
-    let values = key_hashes(std::slice::from_ref(values), 0, hash)?;
-    let each = values.iter().zip(groups.iter().cycle());
+    let column = KeyColumn { data_type: values.data_type().clone(), descending: false };
+    let (bytes, ends) =
+        KeyCodec::new(vec![column])?.encode_rows(std::slice::from_ref(values), values.len())?;
+    let values =
+        std::iter::once(&0).chain(&ends).zip(&ends).map(|(start, end)| &bytes[*start..*end]);
+    let each = values.zip(groups.iter().cycle());
     Ok(each.map(|(value, group)| hash(&[&group[..], &place, value].concat())).collect())
 }
 
@@ -152,7 +155,7 @@ impl ErasedValues {
         groups: &[KeyHash],
         place: (u16, u16),
         values: &ArrayRef,
-    ) -> Result<Vec<bool>, ArrowError> {
+    ) -> Result<Vec<bool>, KeyError> {
         let hashes = value_hashes(groups, place, values, self.hasher.hash)?;
         Ok(hashes.iter().map(|hash| self.keys.hashes.contains(hash)).collect())
     }

@@ -23,6 +23,7 @@ use alluvium_views::dataflow::{ErasureEffect, ErasurePlan, Obstacle, Operator};
 use alluvium_views::fold::is_measurement;
 use arrow::datatypes::SchemaRef;
 
+use super::deleted_rows;
 use super::erasure::{Condition, Erasure, NamedKeys, refusal, too_many_keys};
 use super::fold_erasure::spelling_notice;
 use crate::context::Context;
@@ -73,7 +74,7 @@ pub(crate) async fn plan(
     let keys = condition.as_ref().map(|it| it.named_keys(stream)).transpose()?.flatten();
     let now = context.dataflows()?.wall_time().0.unsigned_abs();
 
-    for view in dataflows {
+    for view in dataflows.iter().copied() {
         // Find out what the view can do.
         let name = &view.definition.name;
         let dataflow = context.dataflow_of(view)?;
@@ -118,10 +119,57 @@ pub(crate) async fn plan(
         };
         plan.erasures.insert(view.id, erasure);
     }
-    if ERASED_KEYS_MAX < plan.erasures.values().map(|erasure| erasure.keys.len()).sum::<usize>() {
+    if ERASED_KEYS_MAX < plan.key_count() {
         return Err(too_many_keys());
     }
+    for view in dataflows {
+        Box::pin(plan.add_rows(context, stream, found, view, &holds)).await?;
+    }
     Ok(plan)
+}
+
+impl Plan {
+    fn key_count(&self) -> usize {
+        self.erasures.values().map(|erasure| erasure.keys.len()).sum()
+    }
+
+    /// Lets a view that has no keys to look for lose the rows of the found events, if it can.
+    async fn add_rows(
+        &mut self,
+        context: &Context,
+        stream: &Stream,
+        found: &DeletedEvents,
+        view: &View,
+        holds: &Holds,
+    ) -> Result<(), SqlError> {
+        let keys_left = ERASED_KEYS_MAX - self.key_count();
+        let dataflow = context.dataflow_of(view)?;
+        let erasure = self.erasures.get_mut(&view.id).filter(|it| it.sources.is_empty());
+        let (Some(erasure), Some(history)) = (erasure, holds.history(view.id)) else {
+            return Ok(());
+        };
+        // Each shard would subtract all copies of a row.
+        if found.is_empty() || !dataflow.graph.can_erase_rows() || dataflow.shards().is_some() {
+            return Ok(());
+        }
+        if (keys_left as u64) < found.events() {
+            return Err(too_many_keys());
+        }
+
+        let sources = sources_over(&dataflow, stream.id);
+        erasure.keys =
+            deleted_rows::hashes(context, stream, found, (&dataflow, history), &sources).await?;
+        if keys_left < erasure.keys.len() {
+            return Err(too_many_keys());
+        }
+        erasure.sources.extend(sources.iter().map(|(source, _)| (*source as u16, Vec::new())));
+        self.notices.push(format!(
+            "view \"{}\" does lose the rows of the events that this statement has found, except \
+             those that an outer join shows for a NULL in its join key",
+            view.definition.name
+        ));
+        Ok(())
+    }
 }
 
 /// Decides what a dataflow does.
@@ -132,8 +180,7 @@ fn effect_on(
     keys: Option<&NamedKeys>,
     holds: &Holds,
 ) -> Result<Effect, Obstacle> {
-    let mut sources = sources_of(plan);
-    sources.retain(|(source, _)| plan.streams[plan.scans[*source].stream].id == stream);
+    let sources = sources_over(plan, stream);
 
     // The sources that have all columns of the condition look for the keys.
     let mut effect = Effect::default();
@@ -164,6 +211,13 @@ fn effect_on(
         effect.erased.clear();
     }
     Ok(effect)
+}
+
+/// Like [`sources_of`], for the sources of one stream.
+fn sources_over(plan: &DataflowPlan, stream: StreamId) -> Vec<(usize, &SchemaRef)> {
+    let mut sources = sources_of(plan);
+    sources.retain(|(source, _)| plan.streams[plan.scans[*source].stream].id == stream);
+    sources
 }
 
 /// Returns the number and the columns of each source.

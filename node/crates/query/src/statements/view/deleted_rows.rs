@@ -51,5 +51,5 @@ pub(super) async fn hashes(
         }
         events.insert(*source, concat_batches(schema, &batches)?);
     }
-    plan.graph.row_hashes(&events, sha256).map_err(SqlError::internal)
+    plan.graph.row_hashes(&events, sha256).map_err(|error| SqlError::internal(error.to_string()))
 }

@@ -3,7 +3,8 @@
 //! The events may be gone, so this goes by the definition and by the keys that the condition names:
 //!
 //! - If the fold groups by spellings of those columns, the groups with the keys' spellings go.
-//! - Otherwise the groups stay, and the keys leave the aggregates that have them among their values.
+//! - Otherwise the groups stay, and the keys leave the aggregates that have them among their
+//!   values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -191,7 +192,9 @@ impl<'a> Planner<'a> {
                 let Some(value) = key.value(row) else { continue };
                 let call = &self.fold.aggregates[usize::from(place.0)].call;
                 let value = cast(&value, &call.arguments[usize::from(place.1)])?;
-                erased.hashes.extend(value_hashes(&[group], *place, &value, sha256)?);
+                erased
+                    .hashes
+                    .extend(value_hashes(&[group], *place, &value, sha256).map_err(broken)?);
             }
         }
         Ok(erased)

@@ -7,6 +7,7 @@ mod dataflow_audit;
 pub(crate) mod dataflow_erasure;
 pub(crate) mod dataflow_history;
 mod dataflow_measures;
+mod deleted_rows;
 pub(crate) mod erasure;
 mod fold_erasure;
 pub(crate) mod healing;
