@@ -226,6 +226,8 @@ pub struct View {
     pub lineage: Option<Arc<Lineage>>,
     /// The plan that a dataflow runs for as long as it fits the view's inputs.
     pub plan: Option<StoredPlan>,
+    /// The earlier generation that the plans of its readers name, if a `DELETE` has renewed that.
+    pub alias: Option<ViewId>,
 }
 
 /// The optimized query of a dataflow, in a form that only the SQL engine reads.
@@ -238,6 +240,12 @@ pub struct StoredPlan {
 }
 
 impl View {
+    /// Returns the id by which the plan of a dataflow that contains this view names it.
+    #[must_use]
+    pub fn id_in_plans(&self) -> ViewId {
+        self.alias.unwrap_or(self.id)
+    }
+
     /// Returns the number of the plan that may be stored next.
     #[must_use]
     pub fn next_plan_number(&self) -> u32 {
@@ -258,6 +266,7 @@ impl View {
             definition: ViewDefinition { folds: None, options, ..self.definition.clone() },
             created_at: self.created_at,
             lineage: None,
+            alias: None,
             plan: None,
         }
     }
@@ -283,6 +292,7 @@ impl View {
             created_at: table.created_at,
             lineage: None,
             plan: None,
+            alias: None,
         }
     }
 }

@@ -40,15 +40,7 @@ impl Stepper<'_> {
     ) -> Result<(WriteGuard, Vec<Lender>), SqlError> {
         let mut lenders = Vec::new();
         for to in Vec::from_iter(self.plan.table_nodes()) {
-            let progress = state.progress.as_ref().ok_or_else(|| changed(self.view))?;
-            if !progress.links.borrowing.contains(&to.node) {
-                continue;
-            }
-            let inherited = self.beyond_inherited(to.scan, pins, progress);
-            let mut unread = inherited.as_ref().unwrap_or(pins)[&to.table.id].1.clone();
-            for pin in &mut unread {
-                pin.start = pin.start.max(progress.next(to.table.id, pin.partition));
-            }
+            let Some(unread) = self.unread_by(&to, &state, pins) else { continue };
             if unread.iter().all(|pin| pin.end <= pin.start) {
                 continue;
             }
@@ -58,6 +50,38 @@ impl Stepper<'_> {
             }
         }
         Ok((state, lenders))
+    }
+
+    /// Makes an open state store the rows of all its tables, for work that reads them all. The pins
+    /// must not lie behind it.
+    pub(crate) async fn stop_borrowing(
+        &self,
+        mut state: WriteGuard,
+        pins: &Pins,
+    ) -> Result<WriteGuard, SqlError> {
+        for to in Vec::from_iter(self.plan.table_nodes()) {
+            if let Some(unread) = self.unread_by(&to, &state, pins) {
+                state = self.store_again(state, &to, &unread, pins).await?;
+            }
+        }
+        Ok(state)
+    }
+
+    /// Returns the events of `pins` that a node has yet to get, if it borrows.
+    fn unread_by(
+        &self,
+        to: &TableNode,
+        state: &WriteGuard,
+        pins: &Pins,
+    ) -> Option<Vec<PartitionPin>> {
+        let progress =
+            state.progress.as_ref().filter(|it| it.links.borrowing.contains(&to.node))?;
+        let inherited = self.beyond_inherited(to.scan, pins, progress);
+        let mut unread = inherited.as_ref().unwrap_or(pins)[&to.table.id].1.clone();
+        for pin in &mut unread {
+            pin.start = pin.start.max(progress.next(to.table.id, pin.partition));
+        }
+        Some(unread)
     }
 
     async fn lender(

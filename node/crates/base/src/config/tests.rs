@@ -98,7 +98,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     service_name = 's'\n";
 
 /// The values of [`EVERY_KEY`], as they are typed on a command line.
-const EVERY_FLAG: [(&str, &str); 60] = [
+const EVERY_FLAG: [(&str, &str); 61] = [
     ("data_dir", "d"),
     ("name", "n"),
     ("cluster_name", "k"),

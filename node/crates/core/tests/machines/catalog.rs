@@ -99,6 +99,7 @@ fn options() -> impl Strategy<Value = ViewOptions> {
     let on_error = prop_oneof![Just(OnError::Quarantine), Just(OnError::Park)];
     (option::of(duration()), duration(), option::of(duration()), on_error).prop_map(
         |(retention, lateness, emit_final_after, on_error)| ViewOptions {
+            layered: false,
             retention,
             lateness,
             emit_final_after,

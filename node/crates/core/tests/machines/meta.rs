@@ -371,6 +371,7 @@ fn view(args: &mut ArgumentConsumer<'_>) -> Result<ViewDefinition, Box<dyn Error
         Ok(micros.map(|micros| Duration::from_micros(micros.unsigned_abs())))
     };
     let options = ViewOptions {
+        layered: false,
         dataflow: false,
         sharding: None,
         final_after: None,

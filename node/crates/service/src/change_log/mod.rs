@@ -33,7 +33,7 @@ use alluvium_query::{Engine, SqlError, StoredRows};
 use crate::node::Node;
 
 pub use self::subscriber::subscribe_to_view;
-pub(crate) use self::subscriber::subscribe_with_log;
+pub(crate) use self::subscriber::{Steps, subscribe_with_log};
 
 /// The only partition of a log.
 const PARTITION: PartitionNumber = PartitionNumber(0);

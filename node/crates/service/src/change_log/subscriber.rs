@@ -46,7 +46,17 @@ const IMPLICIT_CATCH_UP_MAX: Duration = Duration::from_secs(10);
 /// The time for which a subscription outlasts a log or a cluster without a leader.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
 
+/// How a subscriber that is behind gets the steps of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Steps {
+    /// Those of one read share a frontier, so that a sink needs few transactions.
+    Combined,
+    /// Each has its frontier, so that a row which comes and goes does not cancel.
+    Apart,
+}
+
 struct Subscription<'a> {
+    steps: Steps,
     node: &'a Arc<Node>,
     view: &'a LoggedView,
     sender: RowSender<'a>,
@@ -70,13 +80,14 @@ pub async fn subscribe_to_view(
     parts: Parts,
 ) {
     let log = Box::pin(implicit::ensure(node, &request.view)).await;
-    subscribe_with_log(node, log, request, parameters, filter, parts).await;
+    subscribe_with_log(node, log, Steps::Combined, request, parameters, filter, parts).await;
 }
 
 /// Like [`subscribe_to_view`], from this log or from none.
 pub(crate) async fn subscribe_with_log(
     node: &Arc<Node>,
     log: Option<ChangeLog>,
+    steps: Steps,
     request: &Subscribe,
     parameters: &[Literal],
     filter: Option<Arc<RowFilter>>,
@@ -92,7 +103,7 @@ pub(crate) async fn subscribe_with_log(
         let condition =
             optional_condition(reader, &view.rows.schema, &request.condition, parameters)?;
         let sender = RowSender::new(&view.name, &view.rows, filter, condition, parts);
-        let subscription = Subscription { node, view, key: sender.key(), sender };
+        let subscription = Subscription { steps, node, view, key: sender.key(), sender };
         until_end(parts, subscription.run(&request.from).boxed()).await
     };
     Box::pin(under_policies(request, filter, parts, follow)).await;
@@ -298,8 +309,7 @@ impl Subscription<'_> {
         Ok(())
     }
 
-    /// Sends the items of one read. Its steps share a frontier, so that a sink which is behind
-    /// needs few transactions.
+    /// Sends the items of one read.
     async fn send(&mut self, items: Vec<Item>, position: &mut Option<Position>) -> Result<(), End> {
         let last = items.iter().rposition(|item| matches!(item, Item::StepEnd(..)));
         for (index, item) in items.into_iter().enumerate() {
@@ -308,7 +318,7 @@ impl Subscription<'_> {
                     *position = None;
                     self.sender.add_changes(&changes).await?;
                 }
-                Item::StepEnd(end, inputs) if Some(index) == last => {
+                Item::StepEnd(end, inputs) if Some(index) == last || self.steps == Steps::Apart => {
                     *position = Some(end);
                     self.finish(end, &inputs).await?;
                 }

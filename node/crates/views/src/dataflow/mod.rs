@@ -32,8 +32,8 @@
 //! 6. `key_widths` finds state that older releases have falsified.
 //! 7. `watermark` lets late events expire, and `expiry` (with `lifetime`, `trim`, `outlet` and
 //!    `schedule`) acts on what no other event can change.
-//! 8. `erasure` (with `erasure_trace` and `encoded_length`) removes the rows of deleted events.
-//!    `purge` (with `purge_trace`) does so where a horizon acts.
+//! 8. `erasure_trace` (with `erasure_columns` and `erasure_sites`) makes an `erasure_plan` for
+//!    deleted events. `erasure` runs it, with its other modules, `purge` and `encoded_length`.
 //! 9. `succession` derives the state of a graph from one with which it shares its first nodes.
 //! 10. `links` ties a copy to others: a view supplies its changes in a `journal`, and a table its
 //!     `replaced` rows. `fold` passes on the groups of a fold.
@@ -49,7 +49,15 @@ mod counts;
 mod deferred;
 mod encoded_length;
 mod erasure;
+mod erasure_columns;
+mod erasure_keys;
+mod erasure_plan;
+mod erasure_replay;
+mod erasure_restore;
+mod erasure_rows;
+mod erasure_sites;
 mod erasure_trace;
+mod erasure_values;
 mod expiry;
 mod fingerprint;
 mod fold;
@@ -59,6 +67,8 @@ mod index;
 mod index_work;
 mod join;
 mod journal;
+mod kept;
+mod kept_sessions;
 mod key_widths;
 mod lifetime;
 mod links;
@@ -69,7 +79,6 @@ mod output;
 mod pass;
 mod progress;
 mod purge;
-mod purge_trace;
 mod reach;
 mod replaced;
 mod reranking;
@@ -95,7 +104,9 @@ pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
 pub use self::context::{Limits, Mutant, StepError, SweepMutant};
-pub use self::erasure::{Eraser, ErasureCursor, HashKey, finish_erasure, key_hashes};
+pub use self::erasure::{Eraser, ErasureCursor, finish_erasure};
+pub use self::erasure_keys::HashKey;
+pub use self::erasure_plan::{ErasureEffect, ErasurePlan};
 pub use self::erasure_trace::Obstacle;
 pub use self::expiry::Expiry;
 pub use self::fingerprint::StoredFingerprint;
@@ -106,6 +117,7 @@ pub use self::index::{Index, Ranking};
 pub use self::index_work::{IndexWork, index_slice};
 pub use self::join::{Join, JoinInput, UnpairedRows};
 pub use self::journal::{Journal, JournalEntry, JournalRead, Place};
+pub use self::kept::{Kept, KeptRows, KeptSessions};
 pub use self::lifetime::{End, Lifetime};
 pub use self::links::{InputPosition, Links, Seed};
 pub use self::neighbourhood::Frames;
@@ -117,7 +129,7 @@ pub use self::replaced::{Replaced, delete_entries, trim_replaced};
 pub use self::running::{RunningTotal, RunningTotals};
 pub use self::state::{Scan, StorageError, Stored, Visit, Writes};
 pub use self::step::{Stepped, Supplied, step, step_supplied};
-pub use self::succession::{GraphState, Inherited, Kept, Succession};
+pub use self::succession::{GraphState, Inherited, Succession};
 pub use self::temporal::TemporalJoin;
 pub use self::timer::{Comparison, Threshold, Timer};
 pub use self::unnest::{EmptyLists, Unnest};

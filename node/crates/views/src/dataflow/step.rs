@@ -9,7 +9,8 @@ use arrow::error::ArrowError;
 use super::changes::Changes;
 use super::context::{Context, Limits, StepError};
 use super::deferred::Deferred;
-use super::erasure::Removal;
+use super::erasure::{Eraser, Revision};
+use super::erasure_plan::Port;
 use super::expiry::{Expiring, SWEEP};
 use super::graph::{Graph, Node, NodeId, Operator};
 use super::index_work::{IndexWork, before_cursor};
@@ -52,22 +53,13 @@ pub struct Supplied {
 pub(super) enum Purpose<'a> {
     /// It takes new events.
     Advance(&'a Supplied),
-    /// It retracts erased rows.
-    Remove(&'a Removal<'a>),
-    /// It takes events again whose rows an erasure has removed.
-    Restore,
+    /// It removes erased rows, or gives back those that were not to go.
+    Erase(&'a Revision<'a>),
     /// It passes stored rows to the new nodes of a successor.
-    Replay(&'a Replay),
+    Replay(&'a Replay<'a>),
 }
 
 impl<'a> Purpose<'a> {
-    fn removal(self) -> Option<&'a Removal<'a>> {
-        match self {
-            Purpose::Remove(removal) => Some(removal),
-            Purpose::Advance(_) | Purpose::Restore | Purpose::Replay(_) => None,
-        }
-    }
-
     /// Returns the changes of the view that a node reads.
     fn input(self, id: u16, node: &Node) -> Changes {
         let Purpose::Advance(supplied) = self else { return Changes::none(&node.schema) };
@@ -91,9 +83,26 @@ impl<'a> Purpose<'a> {
         }
     }
 
-    /// Returns the changes that a node gets in place of `inputs`, if any. See [`Removal::inputs`].
+    fn revision(self) -> Option<&'a Revision<'a>> {
+        if let Purpose::Erase(revision) = self { Some(revision) } else { None }
+    }
+
+    /// Returns the erasure, if the rows of the step come again.
+    fn restorer(self) -> Option<&'a Eraser> {
+        self.revision().filter(|it| it.is_restoring).map(|it| it.eraser)
+    }
+
+    /// Returns the changes that a node gets in place of `inputs`, if any. See [`Revision::inputs`].
     fn revise(self, node: NodeId, inputs: &[&Changes]) -> Result<Option<Vec<Changes>>, ArrowError> {
-        self.removal().map(|removal| removal.inputs(node, inputs)).transpose()
+        self.revision().map(|revision| revision.inputs(node, inputs)).transpose()
+    }
+
+    /// Returns the part of a node's output that goes on.
+    fn pass(self, node: NodeId, output: Changes) -> Result<Changes, ArrowError> {
+        match self.restorer() {
+            Some(eraser) => eraser.admit(Port::Output(node), output),
+            None => Ok(output),
+        }
     }
 
     /// Returns the events that pass a gate. Only new ones move its marks.
@@ -104,11 +113,9 @@ impl<'a> Purpose<'a> {
         events: &Changes,
         marks: &mut Marks,
     ) -> Result<Changes, ArrowError> {
-        match self {
-            Purpose::Advance(_) | Purpose::Remove(_) | Purpose::Replay(_) => {
-                gate.apply(node, events, marks)
-            }
-            Purpose::Restore => gate.apply_again(node, events, marks),
+        match self.restorer() {
+            Some(_) => gate.apply_again(node, events, marks),
+            None => gate.apply(node, events, marks),
         }
     }
 }
@@ -155,13 +162,12 @@ pub(super) fn step_with(
     progress: &mut Progress,
     limits: &Limits,
 ) -> Result<Stepped, StepError> {
-    // The nodes from `first_new` on have never run.
-    let mut first_new = if progress.usage.is_empty() { 0 } else { graph.nodes.len() };
+    let mut is_first = progress.usage.is_empty();
     progress.usage.resize(graph.nodes.len() + 1, Usage::default());
     let mut context = Context::new(limits);
-    if let Purpose::Replay(Replay::Begin { first, dropped }) = purpose {
-        first_new = *first;
-        dropped.iter().for_each(|(reason, count)| context.quarantine(reason, -count));
+    if let Purpose::Replay(replay) = purpose {
+        is_first = replay.rows.is_none();
+        context.quarantined.clone_from(&replay.quarantined);
     }
     let mut writes = Writes::default();
     let mut lent = Writes::default();
@@ -171,13 +177,12 @@ pub(super) fn step_with(
     // Run the operators. Each node comes after its inputs, so their changes are ready.
     let mut outputs: Vec<Changes> = Vec::with_capacity(graph.nodes.len());
     for ((id, node), usage) in (0..OUTPUT_NODE).zip(&graph.nodes).zip(&mut progress.usage) {
-        if let Purpose::Replay(Replay::Rows(replayed, changes)) = purpose
-            && *replayed == usize::from(id)
+        if let Purpose::Replay(replay) = purpose
+            && let Some(changes) = replay.output(id.into(), &node.schema)
         {
-            outputs.push(expiring.hold(id, changes.clone())?);
+            outputs.push(expiring.hold(id, changes)?);
             continue;
         }
-        let is_first = first_new <= usize::from(id);
         let inputs: Vec<&Changes> = node.inputs.iter().map(|input| &outputs[*input]).collect();
         let revised = purpose.revise(id.into(), &inputs)?;
         let inputs = revised.as_ref().map_or(inputs, |revised| revised.iter().collect());
@@ -186,9 +191,9 @@ pub(super) fn step_with(
         let is_resumed = resumed == Some(id) && id != SWEEP;
         let has_input = inputs.iter().any(|input| !input.is_empty());
         let acts_alone = resumed.is_none() && (is_first || needs_no_input(node, &progress.links));
-        if !is_resumed && !has_input && !acts_alone {
-            let removed = purpose.removal().and_then(|it| it.output(id.into()));
-            outputs.push(removed.unwrap_or_else(|| expiring.released(id, &node.schema)));
+        let revised = purpose.revision().and_then(|it| it.output(id, &mut expiring)).transpose()?;
+        if !(is_resumed || has_input || acts_alone) || revised.is_some() {
+            outputs.push(revised.unwrap_or_else(|| expiring.released(id, &node.schema)));
             continue;
         }
         let mut spaces: Vec<Space<'_>> =
@@ -244,6 +249,11 @@ pub(super) fn step_with(
                 let time = progress.time.unwrap_or_default();
                 timer.apply(inputs[0], time, &mut spaces, &mut deferred, &mut context)?
             }
+            operator if purpose.restorer().is_some_and(|it| it.refills(id.into())) => {
+                let eraser = purpose.restorer().expect("the guard has found it");
+                let node = (id.into(), operator);
+                eraser.refill(node, inputs[0], &mut spaces, &mut deferred, &mut context)?
+            }
             Operator::Group(group) => group.apply(inputs[0], &mut spaces, &mut context)?,
             Operator::Window(window) if is_resumed => {
                 window.resume(&mut spaces[0], &mut deferred, &mut context)?
@@ -264,7 +274,7 @@ pub(super) fn step_with(
             None => false,
         };
         context.spend(deferred.finish(&mut writes, usage))?;
-        outputs.push(expiring.hold(id, output)?);
+        outputs.push(expiring.hold(id, purpose.pass(id.into(), output)?)?);
     }
     let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
     let stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;

@@ -73,8 +73,14 @@ pub(super) fn on_trial(
     compiled: &Arc<CompiledView>,
 ) -> ReferencedView {
     let definition = definition.clone();
-    let view =
-        View { id: ViewId(0), definition, created_at: Time::default(), lineage: None, plan: None };
+    let view = View {
+        id: ViewId(0),
+        definition,
+        created_at: Time::default(),
+        lineage: None,
+        alias: None,
+        plan: None,
+    };
     ReferencedView { view: Arc::new(view), compiled: Arc::clone(compiled) }
 }
 

@@ -7,7 +7,9 @@ mod dataflow_audit;
 pub(crate) mod dataflow_erasure;
 pub(crate) mod dataflow_history;
 mod dataflow_measures;
+mod deleted_rows;
 pub(crate) mod erasure;
+mod fold_erasure;
 pub(crate) mod healing;
 pub mod history;
 mod maintenance;
@@ -226,8 +228,7 @@ async fn replace_with_heir(
     if loss == HistoryLoss::Accepted {
         return Ok(None);
     }
-    let of_dataflow =
-        dataflow_measures::inherit(context, view, known, definition, compiled).await?;
+    let of_dataflow = dataflow_measures::inherit(context, view, known, definition).await?;
     let Some((heir, mut notices)) = of_dataflow else { return Ok(None) };
     notices.extend(dataflow_history::check_readers(context, name, loss)?);
     context.host.replace_dataflow(heir).await?;

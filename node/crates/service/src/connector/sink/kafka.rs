@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::files::frontier_text;
 use super::postgres::is_upsert;
 use super::subscription::{Messages, with_changes};
+use crate::change_log::Steps;
 use crate::connector::task::{Result, Task, TaskError};
 use crate::view::{Begin, SubscriptionMessage, ViewReader};
 
@@ -54,7 +55,8 @@ pub(in crate::connector) async fn run(task: &Task, key: Option<&[String]>) -> Re
     let keys = published(&connectors.kafka_reader(&settings, &topic).await?, &view).await?;
     let (writer, changed) = (connectors.kafka_writer(&settings, &topic).await?, HashMap::new());
     let mut publisher = Publisher { task, writer, key, counts_rows, has_copies, keys, changed };
-    with_changes(task, Begin::Snapshot, |messages| publisher.follow(messages)).await
+    with_changes(task, Begin::Snapshot, Steps::Combined, |messages| publisher.follow(messages))
+        .await
 }
 
 /// Returns the key's columns, and the flags `counts_rows` and `has_copies` of a [`Publisher`].

@@ -2,17 +2,24 @@
 
 use tokio::sync::mpsc;
 
-use crate::change_log::{log_of, subscribe_with_log};
-use crate::connector::task::{Result, Task};
+use crate::change_log::{Steps, log_of, subscribe_with_log};
+use crate::connector::task::{Result, Task, TaskError};
 use crate::view::{Begin, Subscribe, SubscriptionMessage, ViewAccessError};
 
 pub(super) type Messages =
     mpsc::Receiver<std::result::Result<SubscriptionMessage, ViewAccessError>>;
 
+/// Returns true if a subscription has failed because it must begin with a snapshot.
+pub(super) fn cannot_resume(error: &TaskError) -> bool {
+    use ViewAccessError::{Forgotten, Replaced};
+    matches!(error, TaskError::View(Forgotten { .. } | Replaced { .. }))
+}
+
 /// Subscribes, and runs `follow` on the messages until it returns.
 pub(super) async fn with_changes<F: Future<Output = Result<()>>>(
     task: &Task,
     from: Begin,
+    steps: Steps,
     follow: impl FnOnce(Messages) -> F,
 ) -> Result<()> {
     let request = Subscribe { view: task.link.local.clone(), condition: String::new(), from };
@@ -21,6 +28,7 @@ pub(super) async fn with_changes<F: Future<Output = Result<()>>>(
         subscribe_with_log(
             &task.node,
             log_of(&task.node, &request.view),
+            steps,
             &request,
             &[],
             None,

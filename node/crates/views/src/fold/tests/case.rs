@@ -170,6 +170,7 @@ impl Shape {
             event_time: Some(3),
             appended_at: Some(4),
             options: ViewOptions {
+                layered: false,
                 retention: self.retention.map(micros),
                 lateness: micros(self.lateness),
                 emit_final_after: None,
