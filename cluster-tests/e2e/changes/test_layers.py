@@ -106,6 +106,24 @@ class Dataflows(Case):
         self.assertEqual(self.sql("AUDIT VIEW totals")[0][5], "equal")
         until(lambda: self.assertEqual(files_with(self.node, ANN), []))
 
+    def test_a_view_that_borrows_its_table_is_erased_and_gains_a_measure(self):
+        self.start(retention="1 second")
+        joined = "FROM orders JOIN items USING (item) GROUP BY shelf"
+        self.create("shelves", f"SELECT shelf, count(DISTINCT customer) {joined}")
+        self.create("names", "SELECT customer FROM orders UNION ALL SELECT shelf FROM items")
+        self.order()
+        self.expire()
+        for view in ("shelves", "names"):
+            until(lambda view=view: self.entries(view, "rows of items") == 0)
+        # Neither view reads the id, so neither can tell which rows are meant.
+        _, notices = self.node.noticed("DELETE FROM orders WHERE customer = 'bob' AND id = 2")
+        self.assertRegex(notices, '"names".*customer')
+        self.sql(f"DELETE FROM orders WHERE customer IN ('{ANN}', 'a')")
+        self.create("shelves", f"SELECT shelf, count(DISTINCT customer), max(id) {joined}")
+        self.sql("UPDATE items SET shelf = 'c' WHERE item = 2")
+        self.assert_rows("shelves", ("c", 1, None))
+        self.assert_rows("names", ("a",), ("c",), ("bob",), ("bob",))
+
     def test_a_view_does_not_copy_its_table(self):
         self.start()
         self.sql("INSERT INTO items SELECT n, 'a' FROM generate_series(3, 1000) g (n)")

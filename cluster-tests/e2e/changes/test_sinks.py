@@ -106,12 +106,15 @@ class Sinks(unittest.TestCase):
         node.sql("UPDATE accounts SET version = 1")
         until(lambda: self.receiver.requests[-1].status == 503)
         refused = self.receiver.requests[-1]
-        node.sql("UPDATE accounts SET version = 2")
+        # These versions come and go while the sink is behind, each in a step of the log.
+        for version in (2, 3, 4):
+            node.sql(f"UPDATE accounts SET version = {version}")
+            Follower([node], "v").catch_up()
         with killed(node):
             self.receiver.response = (200, {})
         self.await_sinks()
         versions = [change[3] for change in self.posted() if change[0] == "upsert"]
-        self.assertEqual(versions, sorted([0, 1, 2] * ACCOUNTS))
+        self.assertEqual(versions, sorted([0, 1, 2, 3, 4] * ACCOUNTS))
         accepted = [(it.id, it.body) for it in self.receiver.requests if it.status == 200]
         self.assertIn((refused.id, refused.body), accepted)
 

@@ -88,3 +88,10 @@ class ErasedValues(FoldCase):
         node.sql("DROP MATERIALIZED VIEW lifetime")
         node.sql(f"{ERASE} AND item = 9")
         self.assert_view(node, "items", (9, 2), (1, 2))
+
+    def test_a_view_with_a_part_of_the_key_goes_on_counting(self) -> None:
+        totals = "SELECT item, count(*) AS n FROM orders GROUP BY item"
+        [node] = self.start(1, items=totals)
+        _, notices = node.noticed(f"{ERASE} AND item = 1")
+        self.assertIn('"items" does not read customer, so it keeps its values of item', notices)
+        self.assert_view(node, "items", (1, 2), (9, 3))

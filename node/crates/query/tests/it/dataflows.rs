@@ -302,3 +302,17 @@ async fn window_table_functions_are_maintained() {
         world.csv("DROP MATERIALIZED VIEW v").await;
     }
 }
+
+#[tokio::test]
+async fn a_subquery_may_repeat_an_aggregate_of_its_view() {
+    let world = World::new();
+    world
+        .script(
+            "CREATE STREAM orders (shop INT, cents INT); INSERT INTO orders VALUES (1, 10), (2, 90);
+             CREATE MATERIALIZED VIEW large AS
+             SELECT shop, 100 * sum(cents) / (SELECT sum(cents) FROM orders) AS share FROM orders
+             GROUP BY shop HAVING sum(cents) * 3 > (SELECT sum(cents) FROM orders)",
+        )
+        .await;
+    assert_eq!(world.rows("TABLE large").await, "2,90\n");
+}

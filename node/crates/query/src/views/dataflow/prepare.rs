@@ -26,6 +26,25 @@ const SKIPPED_RULES: [&str; 3] =
 const PLACE: &str = "_place";
 
 pub(super) fn prepare(state: &SessionState, query: LogicalPlan) -> Result<LogicalPlan, SqlError> {
+    // A subquery becomes a join, in which its column may have the name of another. It is renamed
+    // only then, because names are part of the fingerprints of older releases.
+    optimize(state, query.clone()).or_else(|error| {
+        let renamed = query.rewrite_all_up(|node| node.rewrite_expressions(|it| it.transform_up(renamed)))?;
+        if renamed.transformed { optimize(state, renamed.data).or(Err(error)) } else { Err(error) }
+    })
+}
+
+/// Gives the column of a scalar subquery a name that no aggregate has.
+fn renamed(expr: Expr) -> Result<Transformed<Expr>> {
+    let Expr::ScalarSubquery(subquery) = &expr else { return Ok(Transformed::no(expr)) };
+    let column = subquery.subquery.schema().columns().swap_remove(0);
+    let name = format!("subquery's {}", column.name);
+    let rows = LogicalPlanBuilder::from(LogicalPlan::clone(&subquery.subquery));
+    let plan = rows.project([Expr::Column(column).alias(name)])?.build()?;
+    Ok(Transformed::yes(Expr::ScalarSubquery(subquery.with_plan(plan.into()))))
+}
+
+fn optimize(state: &SessionState, query: LogicalPlan) -> Result<LogicalPlan, SqlError> {
     let is_temporal = temporal::is_in(&query)?;
     let query = if is_temporal { temporal::isolate(query)? } else { query };
     let query = set_operations::rewrite(window_rewrite::rewrite(query)?)?;
