@@ -7,7 +7,7 @@ use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::Meta;
 use alluvium_core::partition::Partition;
 use alluvium_core::replica::{EntryKind, LogEntry, Machine, Restored};
-use alluvium_core::view::View;
+use alluvium_core::view::{Companion, View};
 use alluvium_runtime::view::StoredPart;
 use alluvium_service::view::dataflow_store::stored_progress;
 use alluvium_store::{Store, StoreError, StoredGroup, ViewCheckpoint, ViewPartitionId};
@@ -118,8 +118,12 @@ fn dataflows_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<StateAhe
     for table in catalog.stored_streams().filter(|stream| stream.definition.schema.is_table()) {
         labels.insert(ViewId::of_table(table.id), format!("table \"{}\"", table.definition.name));
     }
-    for view in generations(catalog).filter(|view| view.definition.options.dataflow) {
-        labels.insert(view.id, format!("view \"{}\"", view.definition.name));
+    for view in generations(catalog) {
+        let companions = [Companion::Rows, Companion::Ranked].map(|it| view.id.with_companion(it));
+        for id in companions.into_iter().chain(view.definition.options.dataflow.then_some(view.id))
+        {
+            labels.insert(id, format!("view \"{}\"", view.definition.name));
+        }
     }
     let mut ends = AgreedEnds { store, catalog, held: store.groups()?, known: BTreeMap::new() };
     let mut ahead: BTreeMap<ViewId, Vec<ViewPartitionId>> = BTreeMap::new();

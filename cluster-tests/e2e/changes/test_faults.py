@@ -30,7 +30,8 @@ CREATE TABLE owners (id INT PRIMARY KEY, branch INT);
 CREATE STREAM entries (id INT, amount BIGINT) WITH (partitions = 2);
 INSERT INTO accounts SELECT n, 0 FROM generate_series(1, 20) g (n);
 INSERT INTO owners SELECT n, n % 4 FROM generate_series(1, 20) g (n);
-CREATE MATERIALIZED VIEW booked AS SELECT id, sum(amount)::BIGINT AS amount FROM entries GROUP BY id;
+CREATE MATERIALIZED VIEW booked AS
+  SELECT id, sum(amount)::BIGINT AS amount FROM entries GROUP BY id;
 CREATE MATERIALIZED VIEW owned AS SELECT id, balance, branch FROM accounts JOIN owners USING (id);
 CREATE MATERIALIZED VIEW branches WITH (dataflow = true) AS
   SELECT branch, sum(balance)::BIGINT AS balance, sum(coalesce(amount, 0))::BIGINT AS amount

@@ -107,14 +107,16 @@ class Dataflows(Case):
         until(lambda: self.assertEqual(files_with(self.node, ANN), []))
 
     def test_a_view_that_borrows_its_table_is_erased_and_gains_a_measure(self):
-        self.start(retention="1 second")
+        self.start()
         joined = "FROM orders JOIN items USING (item) GROUP BY shelf"
         self.create("shelves", f"SELECT shelf, count(DISTINCT customer) {joined}")
         self.create("names", "SELECT customer FROM orders UNION ALL SELECT shelf FROM items")
         self.order()
-        self.expire()
         for view in ("shelves", "names"):
             until(lambda view=view: self.entries(view, "rows of items") == 0)
+        self.sql("ALTER STREAM orders SET (retention = '1 second')")
+        self.expire()
+        self.assertEqual(self.entries("shelves", "rows of items"), 2)
         # Neither view reads the id, so neither can tell which rows are meant.
         _, notices = self.node.noticed("DELETE FROM orders WHERE customer = 'bob' AND id = 2")
         self.assertRegex(notices, '"names".*customer')
@@ -208,6 +210,11 @@ class Folds(Case):
         self.assertEqual([self.sql(query) for query in queries], [[("bob", 2)], [(2,)]])
         self.sql("INSERT INTO orders VALUES (0, 'c7', 1), (0, 'c7', 1)")
         self.assertEqual([self.sql(query) for query in queries], [[("c7", 3)], [(1,)]])
+
+        # The order stays that of a column which the view does not show.
+        self.create("names", "SELECT customer FROM totals ORDER BY n DESC LIMIT 2")
+        until(lambda: not reads_groups("SELECT * FROM names"))
+        self.assertEqual(self.sql("TABLE names"), [("c7",), ("bob",)])
 
     def test_readers_lose_the_windows_that_retention_drops(self):
         self.start()

@@ -100,7 +100,8 @@ impl Stepper<'_> {
             self.check_columns()?;
         }
         state = if self.has_history(state.progress.as_ref(), &pins).await? {
-            self.continue_history(state, &pins).await?
+            let state = self.continue_history(state, &pins).await?;
+            Box::pin(self.stop_borrowing(state, &pins)).await?
         } else {
             self.discard_if_unusable(state, &pins).await?
         };
@@ -114,8 +115,6 @@ impl Stepper<'_> {
             backlog.ok_or_else(|| changed(self.view))?;
             state = Box::pin(self.read_inputs(state)).await?;
         }
-        // An erasure can import another state, so it comes before the tables are asked to lend.
-        state = Box::pin(self.erase(state, &pins)).await?;
         let lenders;
         (state, lenders) = Box::pin(self.lenders(state, &pins)).await?;
         if state.progress.as_ref().is_some_and(|progress| progress.usage.is_empty()) {
@@ -279,11 +278,8 @@ impl Stepper<'_> {
                     return Ok((state, Err(StepError::TooLarge)));
                 };
                 events = found;
-                let lenders =
-                    lenders.iter().filter(|it| progress.links.borrowing.contains(&it.to.node));
-                for lender in lenders.filter(|it| events[it.to.scan].num_rows() != 0) {
-                    let unread = self.beyond_inherited(lender.to.scan, &ranges.pins, &progress);
-                    let (_, pins) = &unread.as_ref().unwrap_or(&ranges.pins)[&lender.to.table.id];
+                for lender in lenders.iter().filter(|it| events[it.to.scan].num_rows() != 0) {
+                    let (_, pins) = &ranges.pins[&lender.to.table.id];
                     requests.push((lender.clone(), pins.clone()));
                 }
                 Supplied::default()

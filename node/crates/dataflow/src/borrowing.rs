@@ -3,6 +3,9 @@
 //! A view stores the rows of a table only to retract them. Once it has caught up, it *borrows* the
 //! rows that events replace from the table's copy, and deletes its own. If that copy cannot supply
 //! them, the view replays the table's log to store them again. Neither changes its result.
+//!
+//! A view with a history does not borrow. Its state must stay whole even if a recovery takes events
+//! from the table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +43,7 @@ impl Stepper<'_> {
     ) -> Result<(WriteGuard, Vec<Lender>), SqlError> {
         let mut lenders = Vec::new();
         for to in Vec::from_iter(self.plan.table_nodes()) {
-            let Some(unread) = self.unread_by(&to, &state, pins) else { continue };
+            let Some(unread) = unread_by(&to, &state, pins) else { continue };
             if unread.iter().all(|pin| pin.end <= pin.start) {
                 continue;
             }
@@ -52,36 +55,19 @@ impl Stepper<'_> {
         Ok((state, lenders))
     }
 
-    /// Makes an open state store the rows of all its tables, for work that reads them all. The pins
-    /// must not lie behind it.
+    /// Makes an open state store the rows of all its tables.
     pub(crate) async fn stop_borrowing(
         &self,
         mut state: WriteGuard,
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
         for to in Vec::from_iter(self.plan.table_nodes()) {
-            if let Some(unread) = self.unread_by(&to, &state, pins) {
+            if let Some(unread) = unread_by(&to, &state, pins) {
                 state = self.store_again(state, &to, &unread, pins).await?;
             }
         }
+        state.status().tables.clear();
         Ok(state)
-    }
-
-    /// Returns the events of `pins` that a node has yet to get, if it borrows.
-    fn unread_by(
-        &self,
-        to: &TableNode,
-        state: &WriteGuard,
-        pins: &Pins,
-    ) -> Option<Vec<PartitionPin>> {
-        let progress =
-            state.progress.as_ref().filter(|it| it.links.borrowing.contains(&to.node))?;
-        let inherited = self.beyond_inherited(to.scan, pins, progress);
-        let mut unread = inherited.as_ref().unwrap_or(pins)[&to.table.id].1.clone();
-        for pin in &mut unread {
-            pin.start = pin.start.max(progress.next(to.table.id, pin.partition));
-        }
-        Some(unread)
     }
 
     async fn lender(
@@ -174,7 +160,10 @@ impl Stepper<'_> {
         &self,
         mut state: WriteGuard,
     ) -> Result<WriteGuard, SqlError> {
-        if self.plan.is_table || self.host.cluster_version() < SHARED_STATE {
+        if self.plan.is_table
+            || self.host.cluster_version() < SHARED_STATE
+            || self.history()?.is_some()
+        {
             return Ok(state);
         }
         for TableNode { node, table, .. } in Vec::from_iter(self.plan.table_nodes()) {
@@ -217,6 +206,16 @@ impl Stepper<'_> {
         };
         blocking(ask).await?
     }
+}
+
+/// Returns the events of `pins` that a node has yet to get, if it borrows.
+fn unread_by(to: &TableNode, state: &WriteGuard, pins: &Pins) -> Option<Vec<PartitionPin>> {
+    let progress = state.progress.as_ref().filter(|it| it.links.borrowing.contains(&to.node))?;
+    let mut unread = pins[&to.table.id].1.clone();
+    for pin in &mut unread {
+        pin.start = pin.start.max(progress.next(to.table.id, pin.partition));
+    }
+    Some(unread)
 }
 
 async fn set_borrowing(

@@ -127,9 +127,6 @@ impl Stepper<'_> {
         if self.is_positional(&eraser, erasure) && !state.is_fork() {
             state = self.await_turn(state, erasure, pins).await?;
         }
-        if eraser.replays_table(&self.plan.graph) {
-            state = self.stop_borrowing(state, pins).await?;
-        }
         state = self.remove_rows(state, &eraser).await?;
         state = self.restore_events(state, &eraser, erasure, pins).await?;
         state = self.remove_rows(state, &Arc::new(eraser.cleanup())).await?;

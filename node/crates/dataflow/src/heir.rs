@@ -119,10 +119,6 @@ impl Stepper<'_> {
         let (state, progress) = maintainer.lock(view, &plan).await?;
         let pins = maintainer.pin_beyond(&plan, &progress, &acknowledged).await?;
         let mut state = maintainer.advance(view, &plan, state, &pins).await?;
-        // The search for quarantined rows replays the rows of tables.
-        if state.progress.as_ref().is_some_and(|progress| progress.quarantined != 0) {
-            state = maintainer.stepper(view, &plan)?.stop_borrowing(state, &pins).await?;
-        }
         let progress = state.progress.clone().ok_or_else(|| changed(view))?;
         let fork = state.fork().await;
         drop(state);

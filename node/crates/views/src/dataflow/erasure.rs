@@ -102,15 +102,6 @@ struct Slice<'a> {
 }
 
 impl Eraser {
-    /// Returns true if the erasure reads all rows that the graph has of some table.
-    #[must_use]
-    pub fn replays_table(&self, graph: &Graph) -> bool {
-        self.plan.tasks.iter().any(|task| {
-            matches!(task, Task::Rebuild(route) | Task::Restore(route)
-                if matches!(graph.nodes[route.origin].operator, Operator::Upsert(_)))
-        })
-    }
-
     /// Traces an erasure whose keys were hashed with `hash`.
     ///
     /// # Errors

@@ -1,6 +1,6 @@
 //! Runs every operator of a graph once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use arrow::array::RecordBatch;
@@ -205,8 +205,7 @@ pub(super) fn step_with(
             Operator::Fold(fold) => {
                 let (changes, is_sweeping) =
                     fold.apply(&inputs[0].rows, &mut spaces, &mut progress.links, &mut context)?;
-                progress.deferred.remove(&id);
-                progress.deferred.extend(is_sweeping.then_some(id));
+                set_deferred(&mut progress.deferred, id, Some(is_sweeping));
                 changes
             }
             Operator::Source(index) => Changes::inserting(&node.schema, &events[*index])?,
@@ -268,17 +267,22 @@ pub(super) fn step_with(
         for space in spaces {
             context.spend(space.finish(&mut writes, usage))?;
         }
-        match deferred.remains()? {
-            Some(true) => progress.deferred.insert(id),
-            Some(false) => progress.deferred.remove(&id),
-            None => false,
-        };
+        set_deferred(&mut progress.deferred, id, deferred.remains()?);
         context.spend(deferred.finish(&mut writes, usage))?;
         outputs.push(expiring.hold(id, purpose.pass(id.into(), output)?)?);
     }
     let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
     let stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;
     Ok(Stepped { lent, is_dropping, ..stepped })
+}
+
+/// Records whether a node has work left, if its step has found that out.
+fn set_deferred(deferred: &mut BTreeSet<u16>, node: u16, remains: Option<bool>) {
+    match remains {
+        Some(true) => deferred.insert(node),
+        Some(false) => deferred.remove(&node),
+        None => false,
+    };
 }
 
 /// Returns true if a node can have output although its inputs have none.

@@ -156,17 +156,13 @@ impl Succession {
             frontiers: former.frontiers.clone(),
             closed_until: former.marks.closed.until,
         };
-        let mut progress = Progress {
+        let progress = Progress {
             quarantined: former.quarantined,
             frontiers: former.frontiers.clone(),
             marks: former.marks.renumbered(&origins).without_horizon(),
             inherited: Some(inherited),
             ..before_first_step(graph, former)
         };
-        for (node, origin) in &origins {
-            let borrows = former.links.borrowing.contains(&(*origin as u16));
-            progress.links.borrowing.extend(borrows.then_some(*node as u16));
-        }
         let mut idle = origins.into_keys().collect();
         if let KeptRows::Groups(_) = kept.rows {
             idle = graph.idle_nodes(idle);

@@ -12,7 +12,7 @@ use alluvium_sql::tree::{PlanTree, Tree};
 use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 
-use super::ranking::Ranking;
+use super::ranking::{Ranking, last_sort};
 use super::{Base, CompiledView, Planned, ReadPlan, ReferencedView, Task};
 use crate::views::dataflow::clock;
 use crate::views::dataflow::inline::ViewsRead;
@@ -56,7 +56,8 @@ impl Base {
         known.get_or_init(|| self.compile_companion(of, kind, &task)).clone()
     }
 
-    /// Returns the companion whose cost for one change is bounded, if there is one.
+    /// Returns the companion whose cost for one change is bounded, and whose reads have the order of the
+    /// view, if there is one.
     pub(super) fn cheap_companion_of(
         &self,
         of: &ReferencedView,
@@ -64,7 +65,11 @@ impl Base {
     ) -> Option<ReferencedView> {
         let kinds = [Companion::Rows, Companion::Ranked].into_iter();
         let mut companions = kinds.filter_map(|kind| self.companion_of(of, kind, task).ok());
-        companions.find(|companion| !companion.compiled.is_costly())
+        let sort_keys =
+            |view: &CompiledView| last_sort(view.plan.logical()).map_or(0, |sort| sort.expr.len());
+        companions.find(|ReferencedView { compiled, .. }| {
+            !compiled.is_costly() && sort_keys(&of.compiled) <= sort_keys(compiled)
+        })
     }
 
     fn compile_companion(

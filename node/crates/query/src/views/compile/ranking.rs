@@ -1,14 +1,15 @@
 //! Divides a query that ranks all its rows into those rows and the ranking.
 //!
 //! One change can move every rank. The rows are therefore stored with an index in the order of the
-//! ranking, from which a read [finds](crate::views::dataflow::read) the ranks that it needs.
+//! ranking, from which a read [finds](crate::views::dataflow::read) the ranks that it needs. The same
+//! serves a top N by columns that its result does not show.
 
 use alluvium_core::index::{IndexColumn, IndexDefinition};
 use alluvium_dialect::numbers::without_merged_zeros;
 use alluvium_dialect::original::scalar_subquery::has_subquery;
 use alluvium_sql::error::SqlError;
 use arrow::datatypes::SchemaRef;
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
+use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Sort, SortExpr};
 
 use crate::views::analysis;
 use crate::views::dataflow::{column_of, function_of};
@@ -16,42 +17,57 @@ use crate::views::placeholder::stored_scan;
 
 /// The ranking at the top of a query.
 pub(super) struct Ranking {
-    /// The input of the window function.
+    /// The input of the window function or sort.
     input: LogicalPlan,
     /// The same rows, with distinct names for their columns.
     pub rows: LogicalPlan,
-    /// The order of the function.
+    /// The order of that.
     pub index: IndexDefinition,
+}
+
+/// Returns the nodes from the top of a query down to the first that does more than choose, sort or
+/// project rows.
+fn top(query: &LogicalPlan) -> impl Iterator<Item = &LogicalPlan> {
+    use LogicalPlan::{Filter, Limit, Projection, Sort, SubqueryAlias};
+    std::iter::successors(Some(query), |node| {
+        let is_simple =
+            matches!(node, Filter(_) | Limit(_) | Projection(_) | Sort(_) | SubqueryAlias(_));
+        is_simple.then(|| node.inputs()[0])
+    })
+}
+
+/// Returns the sort that gives the result of a query its order.
+pub(super) fn last_sort(query: &LogicalPlan) -> Option<&Sort> {
+    top(query).find_map(|node| if let LogicalPlan::Sort(sort) = node { Some(sort) } else { None })
+}
+
+/// Returns the input and the order of the one ranking, or else of the sort, at the top of a query.
+fn ordered(query: &LogicalPlan) -> Option<(&LogicalPlan, Vec<SortExpr>)> {
+    if top(query).any(|node| node.expressions().iter().any(has_subquery)) {
+        return None;
+    }
+    let LogicalPlan::Window(window) = top(query).last()? else {
+        return last_sort(query).map(|sort| (sort.input.as_ref(), sort.expr.clone()));
+    };
+    let [function] = window.window_expr.as_slice() else { return None };
+    let function =
+        function_of(function).filter(|it| ["rank", "row_number"].contains(&it.fun.name()))?;
+    let partition = function.params.partition_by.iter().map(|key| key.clone().sort(true, false));
+    Some((&window.input, partition.chain(function.params.order_by.clone()).collect()))
 }
 
 impl Ranking {
     pub fn of(query: &LogicalPlan) -> Result<Ranking, SqlError> {
-        use LogicalPlan::{Filter, Limit, Projection, Sort, SubqueryAlias};
         let none = || SqlError::unsupported("the view is not one ranking by its columns");
-        let mut node = query;
-        while matches!(node, Filter(_) | Limit(_) | Projection(_) | Sort(_) | SubqueryAlias(_)) {
-            if node.expressions().iter().any(has_subquery) {
-                return Err(none());
-            }
-            node = node.inputs()[0];
-        }
-        let LogicalPlan::Window(window) = node else { return Err(none()) };
-        let [function] = window.window_expr.as_slice() else { return Err(none()) };
-        let function = function_of(function).ok_or_else(none)?;
-        if !["rank", "row_number"].contains(&function.fun.name()) {
-            return Err(none());
-        }
-
-        let schema = window.input.schema();
+        let (input, keys) = ordered(query).ok_or_else(none)?;
+        let schema = input.schema();
         let name_of = |column: usize| format!("{} ({})", schema.field(column).name(), column + 1);
-        let partition = function.params.partition_by.iter().map(|key| (key, false, false));
-        let order = function.params.order_by.iter().map(|it| (&it.expr, !it.asc, it.nulls_first));
         let mut columns = Vec::new();
-        for (key, descending, nulls_first) in partition.chain(order) {
-            let name = name_of(column_of(&without_merged_zeros(key), schema).ok_or_else(none)?);
-            columns.push(IndexColumn { name, descending, nulls_first });
+        for SortExpr { expr, asc, nulls_first } in keys {
+            let name = name_of(column_of(&without_merged_zeros(&expr), schema).ok_or_else(none)?);
+            columns.push(IndexColumn { name, descending: !asc, nulls_first });
         }
-        let input = LogicalPlan::clone(&window.input);
+        let input = input.clone();
         let named = schema.columns().into_iter().enumerate();
         let named = named.map(|(place, column)| Expr::Column(column).alias(name_of(place)));
         let rows = LogicalPlanBuilder::from(input.clone()).project(named)?.build()?;

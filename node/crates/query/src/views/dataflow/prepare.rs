@@ -29,7 +29,8 @@ pub(super) fn prepare(state: &SessionState, query: LogicalPlan) -> Result<Logica
     // A subquery becomes a join, in which its column may have the name of another. It is renamed
     // only then, because names are part of the fingerprints of older releases.
     optimize(state, query.clone()).or_else(|error| {
-        let renamed = query.rewrite_all_up(|node| node.rewrite_expressions(|it| it.transform_up(renamed)))?;
+        let renamed =
+            query.rewrite_all_up(|node| node.rewrite_expressions(|it| it.transform_up(renamed)))?;
         if renamed.transformed { optimize(state, renamed.data).or(Err(error)) } else { Err(error) }
     })
 }

@@ -86,7 +86,7 @@ pub(crate) fn event_columns(table: &Stream) -> EventColumns {
 impl Builder<'_> {
     /// Adds the rows of a table, with these columns of its query schema.
     pub fn table(&mut self, table: Arc<Stream>, columns: &[usize]) -> Result<Edge, SqlError> {
-        let why = "the table supplies the row that a change retracts, once the view has caught up";
+        let why = "a change retracts the former row of its key, which the view stores or the table supplies";
         let note = Note::new(format!("rows of {}", table.definition.name), why);
         let (input, upsert, schema) = self.table_events(table, columns, &[])?;
         self.add(Operator::Upsert(Box::new(upsert)), &[&input], schema, note)
