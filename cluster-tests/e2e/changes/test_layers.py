@@ -191,6 +191,22 @@ class Folds(Case):
         Follower([self.node], "best").catch_up()
         until(lambda: self.assertEqual(files_with(self.node, ANN), []))
 
+    def test_an_index_changes_neither_the_lookups_nor_the_rows_of_a_fold(self):
+        self.fold()
+        self.create("totals", "SELECT count(*) AS n, customer FROM orders GROUP BY customer")
+        self.sql("CREATE INDEX by_n ON totals (n)")
+        with alluvium_client.Client(self.node.client) as client:
+            found = client.lookup("totals", {"customer": "bob"})
+        self.assertEqual(found.rows(), [{"n": 2, "customer": "bob"}])
+        Follower([self.node], "totals").catch_up()
+        self.sql("DROP INDEX by_n")
+        until(lambda: "alluvium_changes" not in str(self.sql("SHOW STREAMS")))
+
+        self.sql("CREATE STREAM hits (at TIMESTAMPTZ) WITH (event_time = 'at')")
+        hours = "SELECT tumble(at, INTERVAL '1 hour'), count(*) AS n FROM hits GROUP BY 1"
+        self.create("hourly", f"{hours} EMIT FINAL")
+        self.assertIn("no index was built", self.node.noticed("CREATE INDEX ON hourly (n)")[1])
+
     def test_rankings_of_many_groups_stop_reading_them(self):
         self.fold()
         self.sql("INSERT INTO orders SELECT n, 'c' || n, 1 FROM generate_series(1, 21000) g (n)")

@@ -108,7 +108,17 @@ impl Seating {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn subscribers_see_rows_move_between_shards_at_one_frontier() -> Result<()> {
-    let mut cluster = Cluster::start_on_loopback(3, &[]).await?;
+    follow_seats(false).await
+}
+
+#[tokio::test]
+async fn subscribers_of_a_log_outlive_the_node_of_a_shard() -> Result<()> {
+    follow_seats(true).await
+}
+
+async fn follow_seats(has_log: bool) -> Result<()> {
+    let history = ("subscription_history", if has_log { "1h" } else { "0s" });
+    let mut cluster = Cluster::start_on_loopback(3, &[history]).await?;
     let (client, other) = (cluster.client(0).await?, cluster.client(1).await?);
     let statements = [
         "CREATE STREAM seats (seat BIGINT, label TEXT)",
@@ -129,11 +139,11 @@ async fn subscribers_see_rows_move_between_shards_at_one_frontier() -> Result<()
         }
         run(&client, &[shift]).await?;
     }
-    let seatings = subscribers.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let mut seatings = subscribers.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
 
     cluster.wait_replicated(WAIT_MAX).await?;
     cluster.kill(2).await?;
-    for mut seating in seatings {
+    for seating in seatings.iter_mut().filter(|_| !has_log) {
         let status = seating.follow(101).await.unwrap_err();
         assert_eq!(status.code(), Code::Unavailable, "{status}");
         assert!(status.message().ends_with("begin again FROM SNAPSHOT"), "{status}");
@@ -141,7 +151,9 @@ async fn subscribers_see_rows_move_between_shards_at_one_frontier() -> Result<()
     assert_once_available(&client, "SELECT count(*) FROM seated", 30).await?;
     let mut seating = Seating::subscribe(&client).await?;
     run(&client, &[shift]).await?;
-    seating.follow(101).await?;
+    for seating in seatings.iter_mut().filter(|_| has_log).chain([&mut seating]) {
+        seating.follow(101).await?;
+    }
 
     run(&client, &["DROP MATERIALIZED VIEW seated"]).await?;
     let status = seating.follow(102).await.unwrap_err();

@@ -114,7 +114,7 @@ async fn invalid_lookups_name_the_cause() {
     };
     for (view, keys, code, words) in [
         ("nothing", "{}", Code::NotFound, "nothing"),
-        ("ranked", "{\"shop\":\"a\"}", Code::FailedPrecondition, "(dataflow = true)"),
+        ("ranked", "{\"place\":1}", Code::InvalidArgument, "(shop, total, place)"),
         ("plain", "{\"shop\":\"a\"}", Code::FailedPrecondition, "SQL"),
         ("takings", "{\"till\":1}", Code::InvalidArgument, "(shop, till)"),
         ("takings", "{\"shop\":7}", Code::InvalidArgument, "shop"),

@@ -346,9 +346,10 @@ fn micros(duration: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::index::{IndexColumn, IndexDefinition};
 
     #[test]
-    fn the_delays_and_the_log_of_a_view_keep_their_stored_form() {
+    fn the_options_of_a_view_keep_their_stored_form() {
         let options = ViewOptions {
             dataflow: true,
             final_after: Some(Duration::from_micros(9)),
@@ -375,6 +376,25 @@ mod tests {
         encode_view_definition(&mut writer, &definition);
         let bytes = writer.finish();
         assert!(bytes.ends_with(&[8, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1]));
-        assert_eq!(decode_view_definition(&mut Reader::new(&bytes)), Ok(definition));
+        assert_eq!(decode_view_definition(&mut Reader::new(&bytes)).as_ref(), Ok(&definition));
+
+        // A layered dataflow, and a view with an index that is no dataflow.
+        let column = IndexColumn { name: "n".into(), descending: true, nulls_first: false };
+        let indexes = vec![IndexDefinition { name: "i".into(), columns: vec![column] }];
+        let mut writer = Writer::new();
+        encode_indexes(&mut writer, &indexes);
+        let indexed = [&[9], &writer.finish()[..], &[1]].concat();
+        let none = ViewOptions::default;
+        let layered = ViewOptions { dataflow: true, layered: true, ..none() };
+        for (options, end) in
+            [(layered, vec![4, 10, 1]), (ViewOptions { indexes, ..none() }, indexed)]
+        {
+            definition.options = options;
+            let mut writer = Writer::new();
+            encode_view_definition(&mut writer, &definition);
+            let bytes = writer.finish();
+            assert!(bytes.ends_with(&end));
+            assert_eq!(decode_view_definition(&mut Reader::new(&bytes)).as_ref(), Ok(&definition));
+        }
     }
 }

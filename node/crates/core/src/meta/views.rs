@@ -300,7 +300,13 @@ impl Views {
         if !self.entries.values().flat_map(generations).any(|view| concerns(view)) {
             return MetaOutcome::ViewUnknown { name };
         }
-        self.change_each(concerns, |view| change.apply_to(&mut view.definition.options.indexes));
+        self.change_each(concerns, |view| {
+            let options = &mut view.definition.options;
+            change.apply_to(&mut options.indexes);
+            // Without its indexes, a fold may be followed by its groups again.
+            let may_lose_rows = view.definition.folds.is_some() && options.indexes.is_empty();
+            options.change_log.take_if(|log| may_lose_rows && log.is_implicit());
+        });
         MetaOutcome::ViewAltered
     }
 

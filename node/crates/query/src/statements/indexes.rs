@@ -153,6 +153,11 @@ async fn index_as_dataflow(
     if !view.definition.materialized {
         return Ok(vec![not_built(name, "the view is not materialized")]);
     }
+    if view.definition.options.horizon_delay().is_some() {
+        let why = "the view would become a dataflow, in which other events are too late; to accept \
+                   that, replace it WITH (dataflow = true)";
+        return Ok(vec![not_built(name, why)]);
+    }
     let mut definition = ViewDefinition { folds: None, ..view.definition.clone() };
     (definition.options.dataflow, definition.options.indexes) = (true, vec![index]);
     match view::create_view(context, definition, Vec::new(), false, true, HistoryLoss::Refused)

@@ -14,7 +14,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::holds::InputVersion;
 use alluvium_core::view::View;
 use alluvium_dataflow::copies::{CopyStatus, Dataflows};
-use alluvium_query::SqlError;
+use alluvium_query::{ErrorKind, SqlError};
 use alluvium_runtime::partition::Serving;
 use alluvium_views::dataflow::Closed;
 use futures::future::select_all;
@@ -202,7 +202,12 @@ impl CopyUpkeep {
 
     async fn attempt(&self, assignment: Assignment) -> Attempt {
         let since = Stopwatch::start();
-        let outcome = self.advance(&assignment).await;
+        let mut outcome = self.advance(&assignment).await;
+        // The view or one of its inputs has changed meanwhile, which is no failure.
+        let has_changed = |error: &SqlError| error.kind() == ErrorKind::NotFound;
+        if outcome.as_ref().is_err_and(has_changed) {
+            outcome = self.advance(&assignment).await;
+        }
         let Assignment { view, inputs, .. } = assignment;
         let took = since.elapsed();
         let Err(error) = outcome else {
@@ -212,7 +217,13 @@ impl CopyUpkeep {
         // The message may hold a value of a row, even outside its quotes.
         let kind = error.kind();
         let name = &view.definition.name;
-        tracing::warn!(view = name, ?kind, "the view cannot advance; system.views shows the cause");
+        if !has_changed(&error) || self.node.views.generation(view.id.generation()).is_some() {
+            tracing::warn!(
+                view = name,
+                ?kind,
+                "the view cannot advance; system.views shows the cause"
+            );
+        }
         Attempt { view, inputs, took, since: Stopwatch::start(), has_failed: true }
     }
 

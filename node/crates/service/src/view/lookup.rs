@@ -75,9 +75,22 @@ async fn lookup_once(
     request: &Lookup,
 ) -> Result<LookupResult, ViewAccessError> {
     let mut notices = Vec::new();
-    let (rows, frontier, notice) = match reader.stored(&request.view)? {
-        Some((engine, stored)) => {
-            let found = find(engine, &stored, request).await;
+
+    // A fold that also stores rows is still looked up by its groups. A prefix prefers an index.
+    let group_keys = || reader.groups(&request.view).ok()?.read_keys(&request.keys).ok();
+    let mut by_rows = None;
+    if let Some((engine, stored)) = reader.stored(&request.view)?
+        && (stored.table().is_some() || group_keys().is_none_or(|keys| keys.is_prefix))
+    {
+        let found = find(engine, &stored, request).await;
+        if !matches!(found, Err(ViewAccessError::Keys(_) | ViewAccessError::Invalid { .. }))
+            || group_keys().is_none()
+        {
+            by_rows = Some((engine, stored, found));
+        }
+    }
+    let (rows, frontier, notice) = match by_rows {
+        Some((engine, stored, found)) => {
             if !stored.is_current(engine.host().as_ref()).await? {
                 return Err(ViewAccessError::Ended { view: request.view.clone() });
             }

@@ -37,7 +37,9 @@ pub(super) async fn start_notices(
     compiled: &CompiledView,
 ) -> Vec<String> {
     let mut notices = Vec::new();
-    let Some(plan) = &compiled.dataflow else { return notices };
+    let Some(plan) = compiled.dataflow.as_ref().filter(|plan| !plan.is_derived()) else {
+        return notices;
+    };
     let Some(holds) = context.host.view_holds() else { return notices };
     let freshness = Freshness::AtLeast(Vec::new());
     for stream in &plan.streams {
@@ -55,6 +57,14 @@ pub(super) async fn start_notices(
                 stream.definition.name
             ));
         }
+    }
+    let (streams, views) = context.host.catalogs();
+    let below = Inputs::of(&compiled.reads, &streams, &views).views;
+    if !notices.is_empty() && below.iter().any(|entry| entry.current.definition.has_state()) {
+        notices.push(format!(
+            "view \"{name}\" computes the views below it again from those events, without their \
+             history; see docs/VIEWS.md, \"Views over views\""
+        ));
     }
     notices
 }

@@ -56,8 +56,8 @@ impl Base {
         known.get_or_init(|| self.compile_companion(of, kind, &task)).clone()
     }
 
-    /// Returns the companion whose cost for one change is bounded, and whose reads have the order of the
-    /// view, if there is one.
+    /// Returns the companion whose cost for one change is bounded, and whose reads have the order
+    /// of the view, if there is one.
     pub(super) fn cheap_companion_of(
         &self,
         of: &ReferencedView,

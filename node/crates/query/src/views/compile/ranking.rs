@@ -1,8 +1,8 @@
 //! Divides a query that ranks all its rows into those rows and the ranking.
 //!
 //! One change can move every rank. The rows are therefore stored with an index in the order of the
-//! ranking, from which a read [finds](crate::views::dataflow::read) the ranks that it needs. The same
-//! serves a top N by columns that its result does not show.
+//! ranking, from which a read [finds](crate::views::dataflow::read) the ranks that it needs. The
+//! same serves a top N by columns that its result does not show.
 
 use alluvium_core::index::{IndexColumn, IndexDefinition};
 use alluvium_dialect::numbers::without_merged_zeros;
