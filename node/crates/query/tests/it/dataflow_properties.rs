@@ -15,7 +15,7 @@ use std::sync::Arc;
 use alluvium_dataflow::copies::{Dataflows, StateStores};
 use alluvium_query::ErrorKind;
 use alluvium_store::{Store, StoreOptions};
-use alluvium_views::dataflow::{Changes, Mutant, Operator};
+use alluvium_views::dataflow::{Changes, Mutant, Operator, Progress};
 use futures::FutureExt;
 
 use crate::dataflow_time::ManualClock;
@@ -351,7 +351,23 @@ impl<'a> Case<'a> {
         self.run("REBUILD VIEW v".into()).await;
         self.run("TABLE v".into()).await;
         let (kept, rebuilt) = (store.contents(), self.world.host.store_of("v").contents().clone());
-        let is_same = (&kept.entries, &kept.progress) == (&rebuilt.entries, &rebuilt.progress);
+
+        // A view over other views stores its places in their journals. It stores the frontiers of
+        // their streams only with its next step.
+        let progress = |stored: &Option<Vec<u8>>| {
+            let mut progress = Progress::decode(stored.as_ref().unwrap()).unwrap();
+            if !progress.links.inputs.is_empty() {
+                progress.frontiers.clear();
+            }
+            progress
+        };
+        assert_eq!(
+            progress(&kept.progress),
+            progress(&rebuilt.progress),
+            "{}",
+            self.log.join(";\n")
+        );
+        let is_same = kept.entries == rebuilt.entries;
         assert!(is_same, "the states differ:\n{}", self.log.join(";\n"));
         true
     }

@@ -9,7 +9,7 @@ use std::panic::AssertUnwindSafe;
 use alluvium_core::ids::Offset;
 use alluvium_core::stream::Frontier;
 use alluvium_query::ErrorKind::{InvalidArgument, Unsupported};
-use alluvium_query::host::{CatalogHost, Freshness, StreamHost};
+use alluvium_query::host::{CatalogHost, Freshness, StreamHost, ViewHost};
 use alluvium_views::dataflow::Mutant;
 use futures::FutureExt;
 
@@ -195,12 +195,21 @@ async fn check(seed: u64, mutant: Option<Mutant>) {
     case.compare().await;
     let world = &case.world;
     world.host.restart_dataflows(1 << 30, 1_000);
+    world.csv("TABLE prices").await;
+
+    // Upkeep deletes the rows that a table can lend, and the changes that other views have read.
+    let after_upkeep = async |name: &str| {
+        let view = world.host.views()[name].current.clone();
+        world.engine.maintain(&view, 0).await.unwrap();
+        world.host.dataflows().unwrap().trim(view.id).await.unwrap();
+        world.host.store_of(name).contents().clone()
+    };
     for name in view_names().into_iter().rev() {
-        let kept = world.host.store_of(&name).contents().clone();
+        let kept = after_upkeep(&name).await;
         let audit = world.rows(&format!("AUDIT VIEW {name}")).await;
         assert_eq!(audit.split(',').nth(5), Some("equal"), "{name}: {audit}");
         world.script(&format!("REBUILD VIEW {name}; TABLE {name}")).await;
-        assert!(kept.entries == world.host.store_of(&name).contents().entries, "{name}");
+        assert!(kept.entries == after_upkeep(&name).await.entries, "{name}");
     }
 }
 
