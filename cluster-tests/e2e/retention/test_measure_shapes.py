@@ -35,7 +35,7 @@ class MeasureShapes(MeasureCase):
                 n {{1}} FROM {TOTALS} WHERE shop IN (SELECT shop FROM shops)""",
             "above": """AS SELECT shop, count(*) AS n {0} FROM orders GROUP BY shop
                 HAVING sum(cents) * 3 > (SELECT sum(o.cents) FROM orders o)""",
-            "shared": f"""AS WITH c AS (SELECT * FROM {TOTALS})
+            "shared": f"""WITH (dataflow = true) AS WITH c AS (SELECT * FROM {TOTALS})
                 SELECT * FROM c WHERE n = (SELECT max(n) FROM c)""",
             "some_shops": f"""AS SELECT s.shop, region, n {{1}} FROM {TOTALS}
                 JOIN shops s ON s.shop = t.shop WHERE t.shop < 3""",
