@@ -40,3 +40,8 @@ async fn views_build_on_the_state_of_others() -> Result<()> {
 async fn layers_outlive_faults_and_an_upgrade() -> Result<()> {
     run_with_postgres("changes.test_faults").await
 }
+
+#[tokio::test]
+async fn nodes_without_a_copy_serve_a_view() -> Result<()> {
+    run(&["unittest", "changes.test_placement"]).await
+}

@@ -28,8 +28,9 @@ use crate::ids::{Offset, StreamId, ViewId};
 use crate::meta::holds::Positions;
 use crate::meta::holds_codec::{decode_positions, encode_positions};
 use crate::meta::view_codec::{decode_optional, encode_optional};
+use crate::meta::view_placement::{REPLICAS_MIN, most_demanding};
 use crate::schema::{Column, ColumnType, StreamSchema};
-use crate::stream::{Stream, StreamDefinition, Survive};
+use crate::stream::{Stream, StreamDefinition};
 use crate::time::Time;
 
 /// The column with a hash of the view's columns and of their encoding.
@@ -54,17 +55,11 @@ const RECORDS_TOLERATED: u64 = 100_000;
 /// The time that connected subscribers get to read the removals of a `DELETE`.
 const ERASURE_DELAY: Duration = Duration::from_secs(5);
 
-const REPLICAS_MIN: u32 = 3;
-
 /// Returns the definition of a log's stream. It is placed like the most demanding of the view's
 /// inputs, so that it survives what they survive.
 #[must_use]
 pub fn stream_definition(name: String, inputs: &[&Stream]) -> StreamDefinition {
-    let demands = |input: &&StreamDefinition| {
-        let is = |goal| input.survive == goal;
-        (is(Survive::Region), is(Survive::Zone), input.locality.len(), input.replicas)
-    };
-    let model = inputs.iter().map(|input| &input.definition).max_by_key(demands);
+    let model = most_demanding(inputs);
     let mut columns = Vec::from(
         [LAYOUT, SNAPSHOT, WEIGHT].map(|name| Column::new(name, ColumnType::BigInt, true)),
     );

@@ -52,7 +52,7 @@ pub struct ViewOptions {
     pub layered: bool,
     /// The indexes of the view's rows.
     pub indexes: Vec<IndexDefinition>,
-    /// The division of a dataflow among the nodes. Without it, every node has a whole copy.
+    /// The division of a dataflow among the nodes. Without it, each copy is whole.
     pub sharding: Option<Sharding>,
     /// The time by which the horizon of a dataflow trails its watermark. Older events expire.
     pub final_after: Option<Duration>,

@@ -39,9 +39,6 @@ const ITEM_BYTES: usize = 16;
 /// until the clock has caught up. Beyond this, the clock was wrong, and the copy is built again.
 const AHEAD_TOLERATED: Duration = Duration::from_secs(60);
 
-/// The pause of the work on indexes while forks keep too many old values.
-const FORK_PAUSE: Duration = Duration::from_millis(50);
-
 /// Returns true if a copy has followed a clock that was set back to `time` since.
 pub(crate) fn is_far_ahead(progress: &Progress, time: Option<Time>) -> bool {
     time.map(|time| time.after(AHEAD_TOLERATED)) < progress.time
@@ -76,7 +73,6 @@ impl Stepper<'_> {
         if state.progress_of(self.plan).is_none() && !state.change_indexes(self.plan) {
             state = Box::pin(self.add_columns(state)).await?;
             if !state.change_indexes(self.plan) {
-                state.forks.ended().await;
                 let plan = Arc::clone(self.plan);
                 state = blocking(move || state.open(&plan).map(|()| state)).await??;
             }
@@ -170,13 +166,6 @@ impl Stepper<'_> {
             return Ok(true);
         }
 
-        // Forks keep the old values of a slice too. Writes must not come to wait because of those.
-        if self.dataflows.step_bytes_max / 4 < state.forks.bytes() {
-            drop(state);
-            tokio::time::sleep(FORK_PAUSE).await;
-            return Ok(false);
-        }
-
         let kind = if self.plan.is_table { StepKind::BulkTable } else { StepKind::View };
         let permit = self.dataflows.steps.acquire(kind).await?;
         let plan = Arc::clone(self.plan);
@@ -201,7 +190,6 @@ impl Stepper<'_> {
         if !was_overtaken && !is_ahead {
             return Ok(state);
         }
-        state.forks.ended().await;
         let discard = move || {
             state.clear()?;
             state.status().has_leftovers |= was_overtaken;
@@ -260,10 +248,6 @@ impl Stepper<'_> {
         mut progress: Progress,
         size: StepSize,
     ) -> Result<(WriteGuard, Result<(), StepError>), SqlError> {
-        // The old values that the forks keep may take as much memory as one step.
-        if self.dataflows.step_bytes_max < state.forks.bytes() {
-            state.forks.ended().await;
-        }
         let permit = self.dataflows.steps.acquire(self.kind(count, size)).await?;
 
         // Read the events. The one event of the smallest step may have any size.

@@ -26,8 +26,7 @@ use crate::pins::PartitionPin;
 use crate::ranges::{Pins, Ranges};
 use crate::step_size::StepSize;
 
-/// The time without a step after which a view stops waiting for its table. The table may itself
-/// wait for the statement that waits for the view.
+/// The time without a step after which a view stops waiting for its table.
 const STALL_TOLERATED: Duration = Duration::from_secs(5);
 
 /// The longest wait for the lock of a table when a view asks to borrow. It asks again later.
@@ -49,6 +48,7 @@ impl Stepper<'_> {
             }
             match self.lender(&to, &unread, pins).await? {
                 Some(lender) => lenders.push(lender),
+                None if state.is_fork() => return Err(changed(self.view)),
                 None => state = self.store_again(state, &to, &unread, pins).await?,
             }
         }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
@@ -14,16 +14,18 @@ use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{self, Mutant, Operator, Progress, StorageError, SweepMutant};
 use arrow::array::{ArrayRef, RecordBatch};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, mpsc};
+use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, Semaphore, mpsc, watch};
 
 use super::feed::{Backlog, Feed, Joining};
-use super::fork::{Fork, Forks};
+use super::fork::Fork;
 use super::hot::{Caches, Ticket};
 use super::input_reads::Aim;
 use super::permits::{SHARED_PERMITS, StepPermits};
 use super::plan::DataflowPlan;
 use super::ranges::Pins;
 use super::rates::{Rates, Timer};
+use super::request::Frontiers;
+use super::snapshot::{Offer, Snapshot};
 pub use super::store::StateStore;
 
 /// Arrow's 32-bit offsets limit the size of a batch, and so that of a step.
@@ -47,10 +49,20 @@ pub struct Dataflows {
     stores: Arc<dyn StateStores>,
     /// By view and shard.
     copies: Mutex<BTreeMap<(ViewId, u32), Arc<DataflowCopy>>>,
-    /// The shards that statements hold, by the numbers of their leases.
+    /// The shards that are stopped, by the numbers of their leases.
     pub(crate) leases: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<Option<LeasedCopy>>>>>,
     /// The tasks that merge the changes of shards for subscribers.
     pub(crate) relays: Mutex<BTreeMap<RelayId, mpsc::UnboundedSender<Joining>>>,
+    /// The snapshots that are read through leases, by the numbers of those.
+    pub(crate) offers: Mutex<BTreeMap<u64, Offer>>,
+    /// The frontiers of open bookmarks, from which tables keep their replaced rows.
+    pub(crate) bookmarked: Mutex<Vec<Weak<Frontiers>>>,
+    /// Has a permit for each byte that forks may take.
+    fork_budget: Arc<Semaphore>,
+    /// The companions that other nodes were last found to have current.
+    pub current_elsewhere: Mutex<BTreeSet<ViewId>>,
+    /// The views whose state has left this node since [`Dataflows::take_leftovers`].
+    pub moved_away: Mutex<BTreeSet<ViewId>>,
     pub(crate) steps: StepPermits,
     /// Notified when the copy of a companion is created, which the catalog does not announce.
     pub new_companion: Notify,
@@ -74,7 +86,7 @@ type RelayId = (ViewId, Vec<Option<NodeId>>);
 /// The copy of one generation of a view.
 #[derive(Debug)]
 pub struct DataflowCopy {
-    /// Locked for writing during steps, and for reading while a statement opens its scans.
+    /// Locked for writing during steps, and for reading while a snapshot is taken.
     pub(crate) state: Arc<RwLock<State>>,
     /// The state in which an audit computes the view again.
     pub scratch: Arc<RwLock<State>>,
@@ -92,6 +104,8 @@ pub struct DataflowCopy {
     /// Has a further reference while the copy catches up with the owners of its partitions. On a
     /// new node it has caught up with the empty local replicas long before that ends.
     pub(crate) catching_up: Arc<()>,
+    /// Has a receiver for each statement that asks others to let it advance the copy first.
+    pub(crate) precedence: watch::Sender<()>,
     stop: Arc<AtomicBool>,
 }
 
@@ -114,10 +128,7 @@ pub struct State {
     pub(crate) cache: Option<Ticket>,
     /// The subscribers.
     pub feed: Feed,
-    /// They must have ended before the state is opened again or cleared.
-    pub(crate) forks: Forks,
-    /// The fork whose state this is, which ends with it.
-    fork: Option<Arc<Fork>>,
+    is_fork: bool,
     pub(crate) stop: Arc<AtomicBool>,
     status: Arc<Mutex<CopyStatus>>,
 }
@@ -167,6 +178,11 @@ impl Dataflows {
             slice_bytes_max: usize::MAX,
             leases: Mutex::default(),
             relays: Mutex::default(),
+            offers: Mutex::default(),
+            bookmarked: Mutex::default(),
+            fork_budget: Arc::new(Semaphore::new(step_bytes_max)),
+            current_elsewhere: Mutex::default(),
+            moved_away: Mutex::default(),
             mutant: None,
             sweep_mutant: None,
             clock: None,
@@ -189,6 +205,12 @@ impl Dataflows {
     #[must_use]
     pub fn with_slice_bytes(self, slice_bytes_max: usize) -> Dataflows {
         Dataflows { slice_bytes_max, ..self }
+    }
+
+    /// Limits the memory of forks, so that a test sees statements overtaken.
+    #[must_use]
+    pub fn with_fork_bytes(self, bytes_max: usize) -> Dataflows {
+        Dataflows { fork_budget: Arc::new(Semaphore::new(bytes_max)), ..self }
     }
 
     /// Takes `now()` from this clock, and measures the rates of operators with it.
@@ -241,10 +263,24 @@ impl Dataflows {
                 behind_since: Mutex::default(),
                 read_at: Mutex::default(),
                 catching_up: Arc::default(),
+                precedence: watch::Sender::default(),
                 stop,
             })
         };
         Arc::clone(self.copies.lock().entry((view, shard)).or_insert_with(create))
+    }
+
+    /// Returns a state that goes on from a snapshot of a copy, in memory. It must be opened.
+    pub(crate) async fn fork(
+        &self,
+        copy: &DataflowCopy,
+        snapshot: Arc<dyn StateStore>,
+    ) -> OwnedRwLockWriteGuard<State> {
+        let store = Arc::new(Fork::new(snapshot, Arc::clone(&self.fork_budget)));
+        let mut state =
+            State::new(store, Arc::default(), Arc::clone(&copy.stop)).write_owned().await;
+        state.is_fork = true;
+        state
     }
 
     /// Has the node maintain a companion, for as long as that is requested or read.
@@ -384,7 +420,7 @@ impl Dataflows {
     /// that steps no longer kept current, or all of its state because compaction overtook it.
     #[must_use]
     pub fn take_leftovers(&self) -> BTreeSet<ViewId> {
-        let mut views = BTreeSet::new();
+        let mut views = std::mem::take(&mut *self.moved_away.lock());
         for ((view, _), copy) in self.copies.lock().iter() {
             if std::mem::take(&mut copy.status.lock().has_leftovers) {
                 views.insert(*view);
@@ -416,7 +452,6 @@ impl Dataflows {
         copy.stop.store(true, Ordering::Relaxed);
         for state in [&copy.state, &copy.scratch] {
             let mut state = Arc::clone(state).write_owned().await;
-            state.forks.ended().await;
             blocking(move || state.clear()).await??;
         }
         self.copies.lock().remove(&(view, shard));
@@ -472,27 +507,23 @@ impl State {
             is_readable: false,
             cache: None,
             feed,
-            forks: Forks::default(),
-            fork: None,
+            is_fork: false,
             stop,
             status,
         }))
     }
 
-    /// Returns a [fork](crate::fork) of an open state. The two advance independently.
-    pub async fn fork(&mut self) -> OwnedRwLockWriteGuard<State> {
-        let fork = self.forks.add(Arc::clone(&self.store));
-        let state = State::new(fork.store(), Arc::default(), Arc::clone(&self.stop));
-        let mut state = state.write_owned().await;
-        state.progress.clone_from(&self.progress);
-        // No view borrows from a fork.
-        state.progress.iter_mut().for_each(|progress| progress.links.replaced_from = None);
-        state.fork = Some(fork);
-        state
+    /// Returns the rows and the position of an open state, which later steps do not affect.
+    #[must_use]
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            store: self.store.snapshot(),
+            progress: self.progress.clone().unwrap_or_default(),
+        }
     }
 
     pub(crate) fn is_fork(&self) -> bool {
-        self.fork.is_some()
+        self.is_fork
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, CopyStatus> {

@@ -1,118 +1,94 @@
-//! Forks, with which a statement keeps its place in a table without locking the table's copy.
-//!
-//! A fork shares the store of its copy, and keeps the entries in which it differs in memory: the
-//! old values of those that the copy has changed since, and the writes of its own steps.
+//! A fork is a snapshot of a store that can be written. Its writes stay in memory.
 
-use std::cell::OnceCell;
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use alluvium_views::dataflow::{StorageError, Stored, Visit, Writes};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::store::StateStore;
 
 /// The memory that an entry takes beyond its key and value.
 const ENTRY_OVERHEAD: usize = 96;
 
-/// The value of each key, or `None` if the fork lacks it.
+/// The value of each key, or `None` if the fork has deleted it.
 type Entries = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// The forks of one copy.
-#[derive(Debug, Default)]
-pub struct Forks {
-    open: Vec<Weak<Fork>>,
-    /// Has a receiver in each fork.
-    ended: watch::Sender<()>,
-}
-
-/// Keeps the writes of a copy from showing in a store. A scan that has begun may outlive it.
+/// A snapshot and the writes since.
 #[derive(Debug)]
 pub struct Fork {
-    store: Arc<ForkStore>,
-    _open: watch::Receiver<()>,
-}
-
-#[derive(Debug)]
-struct ForkStore {
     base: Arc<dyn StateStore>,
     overlay: Mutex<Overlay>,
+    budget: Arc<Semaphore>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Overlay {
     entries: Arc<Entries>,
-    bytes: usize,
     progress: Option<Vec<u8>>,
+    memory: Vec<Arc<OwnedSemaphorePermit>>,
 }
 
-impl Forks {
-    /// Forks the store of the copy, which no step may be writing.
-    pub fn add(&mut self, base: Arc<dyn StateStore>) -> Arc<Fork> {
-        let store = Arc::new(ForkStore { base, overlay: Mutex::default() });
-        let fork = Arc::new(Fork { store, _open: self.ended.subscribe() });
-        self.open.retain(|fork| fork.strong_count() != 0);
-        self.open.push(Arc::downgrade(&fork));
-        fork
-    }
-
-    /// Returns the memory of all forks.
+impl Fork {
+    /// Forks a snapshot. Its writes take a permit of `budget` for each byte, or else fail.
     #[must_use]
-    pub fn bytes(&self) -> usize {
-        let forks = self.open.iter().filter_map(Weak::upgrade);
-        forks.map(|fork| fork.store.overlay.lock().bytes).sum()
+    pub fn new(base: Arc<dyn StateStore>, budget: Arc<Semaphore>) -> Fork {
+        Fork { base, overlay: Mutex::default(), budget }
     }
 
-    /// Waits until no fork is left.
-    pub async fn ended(&self) {
-        self.ended.closed().await;
-    }
+    /// Merges the overlay into a scan of the base. Each key compares to the next as `direction`.
+    fn merge(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        direction: Ordering,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        if end.is_some_and(|end| end <= start) {
+            return Ok(());
+        }
+        let entries = Arc::clone(&self.overlay.lock().entries);
+        let bounds = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
+        let mut range = entries.range::<[u8], _>(bounds);
+        let next = || if direction.is_lt() { range.next() } else { range.next_back() };
+        let mut own = std::iter::from_fn(next).peekable();
 
-    /// Gives the forks the values that the copy is about to overwrite. Blocks.
-    pub fn preserve(&self, writes: &Writes) -> Result<(), StorageError> {
-        let forks = Vec::from_iter(self.open.iter().filter_map(Weak::upgrade));
-        let Some(first) = forks.first() else { return Ok(()) };
-        let keys = writes.puts.iter().map(|(key, _)| key).chain(&writes.deletes);
-        let mut keys = Vec::from_iter(keys.map(Vec::as_slice));
-        keys.sort_unstable();
-        let values = first.store.base.get(&keys)?;
-        for fork in &forks {
-            let mut overlay = fork.store.overlay.lock();
-            for (key, value) in keys.iter().zip(&values) {
-                if !overlay.entries.contains_key(*key) {
-                    overlay.set(key, value.as_deref());
+        // Each entry of the base comes after the own ones before it, unless one replaces it.
+        let mut visit_up_to = |key: &[u8], value: &[u8]| {
+            while let Some((own_key, own_value)) = own.next_if(|(it, _)| key.cmp(it) != direction) {
+                if let Some(own_value) = own_value {
+                    visit(own_key, own_value)?;
+                }
+                if own_key == key {
+                    return ControlFlow::Continue(());
                 }
             }
+            visit(key, value)
+        };
+        let mut flow = ControlFlow::Continue(());
+        let mut visit_base = |key: &[u8], value: &[u8]| {
+            flow = visit_up_to(key, value);
+            flow
+        };
+        if direction.is_lt() {
+            self.base.scan(start, end, &mut visit_base)?;
+        } else {
+            self.base.scan_back(start, end, &mut visit_base)?;
+        }
+
+        // Visit what follows the last of those.
+        if flow.is_continue() {
+            let mut rest = own.filter_map(|(key, value)| Some((key, value.as_ref()?)));
+            let _ended_early = rest.try_for_each(|(key, value)| visit(key, value));
         }
         Ok(())
     }
 }
 
-impl Fork {
-    /// Returns the state of the fork.
-    #[must_use]
-    pub fn store(&self) -> Arc<dyn StateStore> {
-        Arc::<ForkStore>::clone(&self.store)
-    }
-}
-
-impl Overlay {
-    fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.bytes += ENTRY_OVERHEAD + key.len() + value.map_or(0, <[u8]>::len);
-        Arc::make_mut(&mut self.entries).insert(key.to_vec(), value.map(<[u8]>::to_vec));
-    }
-}
-
-impl ForkStore {
-    /// Returns the overlay. It undoes all writes that earlier reads of the base have seen.
-    fn entries(&self) -> Arc<Entries> {
-        Arc::clone(&self.overlay.lock().entries)
-    }
-}
-
-impl Stored for ForkStore {
+impl Stored for Fork {
     fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
         let mut values = self.base.get(keys)?;
         let overlay = self.overlay.lock();
@@ -130,66 +106,49 @@ impl Stored for ForkStore {
         end: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
-        // The overlay is taken at the first visit, from which on the base does not change.
-        let taken = OnceCell::<Arc<Entries>>::new();
-        let take = || {
-            let entries = taken.get_or_init(|| self.entries());
-            let range = entries.range::<[u8], _>((Bound::Included(start), Bound::Unbounded));
-            range.take_while(move |(key, _)| end.is_none_or(|end| key.as_slice() < end)).peekable()
-        };
-        let mut pending = None;
+        self.merge(start, end, Ordering::Less, visit)
+    }
 
-        // Merge it into the entries of the base.
-        let mut merge = |key: &[u8], value: &[u8]| {
-            let own = pending.get_or_insert_with(take);
-            while let Some((own_key, own_value)) = own.next_if(|(it, _)| it.as_slice() <= key) {
-                if let Some(own_value) = own_value {
-                    visit(own_key, own_value)?;
-                }
-                if own_key == key {
-                    return ControlFlow::Continue(());
-                }
-            }
-            visit(key, value)
-        };
-        let mut flow = ControlFlow::Continue(());
-        self.base.scan(start, end, &mut |key, value| {
-            flow = merge(key, value);
-            flow
-        })?;
-
-        // Visit what follows the last of those.
-        if flow.is_continue() {
-            for (key, value) in pending.unwrap_or_else(take) {
-                if value.as_ref().is_some_and(|value| visit(key, value).is_break()) {
-                    break;
-                }
-            }
-        }
-        Ok(())
+    fn scan_back(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        self.merge(start, end, Ordering::Greater, visit)
     }
 }
 
-impl StateStore for ForkStore {
+impl StateStore for Fork {
     fn progress(&self) -> Result<Option<Vec<u8>>, StorageError> {
-        Ok(self.overlay.lock().progress.clone())
+        let own = self.overlay.lock().progress.clone();
+        if own.is_some() { Ok(own) } else { self.base.progress() }
+    }
+
+    fn snapshot(&self) -> Arc<dyn StateStore> {
+        let overlay = Mutex::new(self.overlay.lock().clone());
+        Arc::new(Fork { base: Arc::clone(&self.base), overlay, budget: Arc::clone(&self.budget) })
     }
 
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
+        let puts = writes.puts.iter().map(|(key, value)| key.len() + value.len());
+        let sizes = puts.chain(writes.deletes.iter().map(Vec::len));
+        let bytes: usize = sizes.map(|size| size + ENTRY_OVERHEAD).sum();
+        let memory = Arc::clone(&self.budget)
+            .try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
+        let memory = memory.map_err(|_| StorageError("forks have used up their memory".into()))?;
+
         let mut overlay = self.overlay.lock();
-        for key in &writes.deletes {
-            overlay.set(key, None);
-        }
-        for (key, value) in &writes.puts {
-            overlay.set(key, Some(value));
-        }
+        let entries = Arc::make_mut(&mut overlay.entries);
+        entries.extend(writes.deletes.iter().map(|key| (key.clone(), None)));
+        entries.extend(writes.puts.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
         overlay.progress = Some(progress.to_vec());
+        overlay.memory.push(Arc::new(memory));
         Ok(())
     }
 
-    /// Fails, because a fork would have to build all of its table in memory.
     fn clear(&self) -> Result<(), StorageError> {
-        Err(StorageError("the table was compacted while the statement waited; try again".into()))
+        Err(StorageError("a fork cannot be built again".into()))
     }
 
     fn is_damaged(&self) -> bool {

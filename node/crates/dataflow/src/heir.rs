@@ -1,8 +1,8 @@
 //! Derives the copy of a generation from this node's copy of its predecessor (ADR 0024). The holder
 //! of a shard may first have to import that copy.
 //!
-//! 1. The predecessor advances over all acknowledged events, and is [forked](crate::fork).
-//! 2. A [`Succession`] copies the kept state from the fork, and replays its rows.
+//! 1. The predecessor advances over all acknowledged events, and a snapshot of it is taken.
+//! 2. A [`Succession`] copies the kept state from that, and replays its rows.
 //! 3. The copy advances as any other, from the starts of its new sources. The kept sources skip
 //!    the events that they have had.
 //!
@@ -10,7 +10,6 @@
 //! neither reported nor exported, and after a crash the copy begins again.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use alluvium_core::ids::Offset;
 use alluvium_core::meta::holds::offset_in;
@@ -21,7 +20,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use crate::advance::{Stepper, WriteGuard};
-use crate::copies::{State, blocking};
+use crate::copies::{State, StateStore, blocking};
 use crate::maintainer::{Maintainer, changed};
 use crate::permits::StepKind;
 use crate::pins::Freshness;
@@ -36,7 +35,7 @@ const STEP_ENTRIES_MAX: u64 = 1_024;
 /// The predecessor, as of one frontier.
 struct Former {
     plan: Arc<DataflowPlan>,
-    fork: WriteGuard,
+    store: Arc<dyn StateStore>,
     progress: Progress,
 }
 
@@ -65,7 +64,7 @@ impl Stepper<'_> {
         predecessor: &View,
     ) -> Result<WriteGuard, SqlError> {
         let heritage = self.plan.heritage.as_ref().ok_or_else(|| changed(self.view))?;
-        let (former, pins) = self.fork_predecessor(predecessor).boxed().await?;
+        let (former, pins) = self.read_predecessor(predecessor).boxed().await?;
         let former = Arc::new(former);
         state = blocking(move || state.discard().map(|()| state)).await??;
 
@@ -110,20 +109,20 @@ impl Stepper<'_> {
         Ok(state)
     }
 
-    /// Advances the predecessor over all acknowledged events. Returns a fork of it, and pins of the
+    /// Advances the predecessor over all acknowledged events. Returns its snapshot, and pins of the
     /// inputs of both generations.
-    async fn fork_predecessor(&self, view: &View) -> Result<(Former, Pins), SqlError> {
+    async fn read_predecessor(&self, view: &View) -> Result<(Former, Pins), SqlError> {
         let maintainer = Maintainer { host: self.host, time: None, closed: None };
         let plan = self.host.plan_of(view)?.of_shard(self.plan.shard)?;
         let acknowledged = self.host.pin_inputs(&plan, &Freshness::Linearizable).await?;
         let (state, progress) = maintainer.lock(view, &plan).await?;
         let pins = maintainer.pin_beyond(&plan, &progress, &acknowledged).await?;
-        let mut state = maintainer.advance(view, &plan, state, &pins).await?;
+        let state = maintainer.advance(view, &plan, state, &pins).await?;
         let progress = state.progress.clone().ok_or_else(|| changed(view))?;
-        let fork = state.fork().await;
+        let store = state.store.snapshot();
         drop(state);
         let pins = maintainer.pin_beyond(self.plan, &progress, &pins).await?;
-        Ok((Former { plan, fork, progress }, pins))
+        Ok((Former { plan, store, progress }, pins))
     }
 
     /// Runs all steps of a succession for the graph of `plan`, and returns its progress.
@@ -213,11 +212,7 @@ impl Former {
         entries_max: u64,
         limits: &Limits,
     ) -> Result<(), StepError> {
-        // The removal of the predecessor waits for its fork.
-        if self.fork.stop.load(Ordering::Relaxed) {
-            return Err(StepError::Stopped);
-        }
-        let former = GraphState { graph: &self.plan.graph, stored: &*self.fork.store };
+        let former = GraphState { graph: &self.plan.graph, stored: &*self.store };
         let own = GraphState { graph: &plan.graph, stored: &*state.store };
         let mut writes = succession.step(former, own, entries_max as usize, limits)?;
 

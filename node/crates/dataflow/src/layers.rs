@@ -20,16 +20,18 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use crate::advance::WriteGuard;
+use crate::copies::CopyStatus;
 use crate::maintainer::{Maintainer, changed};
 use crate::plan::{DataflowPlan, Upstream};
 use crate::ranges::Pins;
 use crate::request::merge;
+use crate::snapshot_request::Omitted;
 
 /// The interval at which a wait for locks checks that their order still holds.
 const ORDER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A copy that is locked.
-pub struct Locked {
+pub(crate) struct Locked {
     /// Its view and plan.
     pub of: Upstream,
     /// The lock.
@@ -108,8 +110,8 @@ impl Maintainer<'_> {
     }
 
     /// Runs `locking`, which locks these copies in order. Fails if a replacement changes that order
-    /// meanwhile, because another statement may then wait for this one.
-    pub async fn while_ordered<T>(
+    /// meanwhile, because another advance may then wait for this one.
+    pub(crate) async fn while_ordered<T>(
         &self,
         copies: &[Upstream],
         locking: impl Future<Output = Result<T, SqlError>>,
@@ -129,7 +131,7 @@ impl Maintainer<'_> {
 
     /// Advances copies to exactly `pins` and to one time. They are in the order of their locks, and
     /// include all their inputs. Returns the locks that are kept, in the same order.
-    pub async fn advance_together(
+    pub(crate) async fn advance_together(
         &self,
         mut waiting: Vec<Locked>,
         pins: &Pins,
@@ -150,6 +152,34 @@ impl Maintainer<'_> {
             advanced.insert(waiting.len(), Locked { of, state, is_kept });
         }
         Ok(advanced.into_values().filter(|copy| copy.is_kept).map(|copy| copy.state).collect())
+    }
+
+    /// Returns true if this node's copy of a companion has the rows that a query would compute.
+    #[must_use]
+    pub fn can_serve_queries(&self, view: ViewId, plan: &DataflowPlan) -> bool {
+        let Ok(dataflows) = self.host.copies() else { return false };
+        let Some(progress) = dataflows.inspect(view, |status| status.progress.clone()) else {
+            return false;
+        };
+
+        // A query fails on a row that a companion leaves out.
+        let ids = plan.layers.below.iter().map(|below| below.view.id).chain([view]);
+        let mut companions = ids.filter(|id| id.companion().is_some());
+        companions.all(|id| dataflows.inspect(id, |status| status.progress.quarantined) == Some(0))
+            && progress.fingerprint == plan.fingerprint
+            && self.follows_inputs(plan, &progress)
+    }
+
+    /// Returns what each view below a plan has quarantined on this node.
+    #[must_use]
+    pub fn omissions_below(&self, plan: &DataflowPlan) -> Vec<Omitted> {
+        let of = |below: &Upstream| {
+            self.host.copies().ok()?.inspect(below.view.id, |CopyStatus { progress, .. }| Omitted {
+                events: progress.links.omitted_events,
+                rows: progress.quarantined,
+            })
+        };
+        plan.layers.below.iter().map(|below| of(below).unwrap_or_default()).collect()
     }
 
     /// Returns false if the rows of a derived copy are outdated although its frontiers may not be:

@@ -1,5 +1,5 @@
-//! Serves the requests of statements for this node's shards, and for its whole copies while their
-//! own nodes lack one.
+//! Serves the requests for this node's shards. A lease here stops its shard, which relays need, and
+//! statements before cluster version 11. Later ones read [snapshots](crate::offers).
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use crate::copies::{Dataflows, LeasedCopy, State};
-use crate::feed::{BACKLOG_BYTES_MAX, Update};
+use crate::feed::{BACKLOG_BYTES_MAX, Update, Updates};
 use crate::maintainer::Maintainer;
 use crate::pins::{FragmentOutput, Freshness};
 use crate::plan::DataflowPlan;
@@ -44,7 +44,7 @@ impl Maintainer<'_> {
     pub fn serve(&self, request: ShardRequest) -> BoxFuture<'_, Result<FragmentOutput, SqlError>> {
         match request {
             ShardRequest::Reach(id, floor) => self.reach_shard(id, floor).boxed(),
-            ShardRequest::ReachBuilt(id, floor) => self.reach_built_shard(id, floor).boxed(),
+            ShardRequest::Snapshot(request) => self.serve_snapshot(request),
             ShardRequest::Hold(id, floor) => self.hold_shard(id, floor).boxed(),
             ShardRequest::Advance(lease, frontiers) => self.advance_shard(lease, frontiers).boxed(),
             ShardRequest::Scan(lease, ranges) => self.scan_shard(lease, ranges).boxed(),
@@ -73,7 +73,10 @@ impl Maintainer<'_> {
         let mut generations = views.values().flat_map(|it| it.next.iter().chain([&it.current]));
         let view = match table {
             Some(table) => Some(Arc::new(View::of_table(table))),
-            None => generations.find(|view| view.id == id).cloned(),
+            None => generations.find(|view| view.id == id.generation()).map(|view| {
+                id.companion()
+                    .map_or_else(|| Arc::clone(view), |kind| Arc::new(view.companion(kind)))
+            }),
         };
         let view =
             view.ok_or_else(|| SqlError::unavailable("the view is not known on its node"))?;
@@ -96,7 +99,7 @@ impl Maintainer<'_> {
     }
 
     /// Shards that were planned differently would divide the rows differently.
-    fn planned(&self, id: ShardId) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
+    pub(crate) fn planned(&self, id: ShardId) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
         let found = self.shard_plan(id.view, id.shard)?;
         if ![found.1.result_fingerprint, found.1.text_fingerprint].contains(&id.fingerprint) {
             return Err(SqlError::unavailable(
@@ -114,35 +117,18 @@ impl Maintainer<'_> {
         Ok(Box::pin(stream::empty()))
     }
 
-    async fn reach_built_shard(
-        &self,
-        id: ShardId,
-        floor: Frontiers,
-    ) -> Result<FragmentOutput, SqlError> {
-        let dataflows = self.host.copies()?;
-        if !dataflows.is_built(id.view, id.shard) {
-            return Err(SqlError::unavailable("its node has no copy that is built"));
-        }
-        dataflows.record_read(id.view, id.shard);
-        self.reach_shard(id, floor).await
-    }
-
     async fn hold_shard(&self, id: ShardId, floor: Frontiers) -> Result<FragmentOutput, SqlError> {
         let (view, plan) = self.planned(id)?;
         let (mut state, progress) = self.lock(&view, &plan).await?;
         // An interrupted advance may have stopped inside a transaction. A statement that sets no
         // floor advances the shard to an exact frontier.
         let is_interrupted = !state.is_readable && !floor.is_empty();
-        if is_interrupted || plan.is_derived() || !includes(&progress.frontiers, &floor) {
+        if is_interrupted || !includes(&progress.frontiers, &floor) {
             let known = self
                 .host
                 .pin_inputs(&plan, &Freshness::AtLeast(floor.into_iter().collect()))
                 .await?;
             state = self.advance_beyond(&view, &plan, (state, progress), &known).await?;
-        }
-        // Writes need the copy of their table, and must not wait for a statement of another node.
-        if plan.is_table {
-            state = state.fork().await;
         }
         let dataflows = self.host.copies()?;
         let progress = state.progress.clone().unwrap_or_default();
@@ -195,7 +181,7 @@ impl Maintainer<'_> {
         let leased = self.leased(lease).await?;
         let (state, id, shard) = leased.as_ref().ok_or_else(expired)?;
         let (_, plan) = self.leased_plan(state, *id, *shard)?;
-        let (_, batches) = begin_ranges(plan, Arc::clone(&state.store), 0, ranges).await?;
+        let (_, batches) = begin_ranges(plan, state.store.clone(), 0, ranges).await?;
         Ok(Box::pin(batches.map_ok(|rows| wire::encode_batch(&rows))))
     }
 
@@ -204,14 +190,18 @@ impl Maintainer<'_> {
         let (state, ..) = leased.as_mut().ok_or_else(expired)?;
         let frontiers = state.progress.clone().unwrap_or_default().frontiers;
         let updates = state.feed.subscribe(&self.host.copies()?.backlog);
-        let later = stream::unfold(updates, |mut updates| async move {
-            let update = match updates.next().await? {
-                Update::Rows(it) if BACKLOG_BYTES_MAX < own_bytes(&it.rows) => Update::Overflow,
-                update => update,
-            };
-            Some((update, updates))
-        });
-        let all = stream::iter([Update::Reached(Arc::new(frontiers))]).chain(later);
-        Ok(Box::pin(all.map(|update| Ok(encode_update(&update)))))
+        let first = encode_update(&Update::Reached(Arc::new(frontiers)));
+        Ok(Box::pin(stream::iter([Ok(first)]).chain(encoded(updates))))
     }
+}
+
+/// Returns the wire forms of a subscriber's updates.
+pub(crate) fn encoded(updates: Updates) -> FragmentOutput {
+    Box::pin(stream::unfold(updates, |mut updates| async move {
+        let update = match updates.next().await? {
+            Update::Rows(it) if BACKLOG_BYTES_MAX < own_bytes(&it.rows) => Update::Overflow,
+            update => update,
+        };
+        Some((Ok(encode_update(&update)), updates))
+    }))
 }

@@ -1,9 +1,9 @@
 //! Maintains tables, and the views that run as dataflows ([`alluvium_views::dataflow`]).
 //!
-//! Every node has its own copy of each dataflow. The copy reads events as a query does, from local
+//! Each holder of a dataflow has its own copy. The copy reads events as a query does, from local
 //! or remote replicas. It advances when it is asked to: the node asks when events arrive, and a
-//! statement for whatever it still lacks. A statement can therefore bring several dataflows to
-//! exactly the frontier at which it reads everything else.
+//! statement for whatever it still lacks. A statement can therefore get snapshots of several
+//! dataflows at exactly the frontier at which it reads everything else.
 //!
 //! The crate plans nothing and opens no file. Plans and events come from a [`host::DataflowHost`],
 //! and state goes to a [`copies::StateStore`].
@@ -17,11 +17,12 @@
 //!    through `ADD COLUMN`, and `hot` keeps what steps use in memory. [`temporal`] orders the steps
 //!    of a temporal join, and `loads` (with `load_ends`) gives it the commit time of a large
 //!    `COPY`.
-//! 3. [`rows`] reads the result, and [`feed`] passes its changes to subscribers, whom [`routing`]
-//!    finds by key. A statement that reads a table together with views takes a [`fork`] of it.
-//! 4. A view with shards has a copy for each shard on a few nodes. [`shards`] sends them a
-//!    [`request`], `leases` serves it, and [`relay`] merges their changes. A node that is still
-//!    building a whole copy reads another node's in the same way.
+//! 3. A statement has a [`reading`] of the [`rows`] of a [`snapshot`]. [`cuts`] takes those of
+//!    several copies at one frontier, if need be through a [`fork`]. [`feed`] passes changes to
+//!    subscribers, whom [`routing`] finds by key.
+//! 4. For the copies of other nodes, [`remote`] (with `remote_entries`) sends a
+//!    [`snapshot_request`], and `offers` serves it. [`shards`] finds their nodes. [`relay`] merges
+//!    the changes of shards, which it stops by a [`request`] that `leases` serves.
 //! 5. A view over a stream with a retention has a `history`, and its copies `transfer` their
 //!    state. They follow a `DELETE` by an `erasure`, and a replacement can be their [`heir`].
 //! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
@@ -37,7 +38,7 @@
 //!   if its streams still have all events that the view includes. A table starts at a snapshot.
 //! - A copy is read only at a frontier at which its streams were pinned, never in between. The
 //!   exception is a single row of a table, whose reader also searches the later events.
-//! - An index is read only while the progress of the locked copy says that it is complete.
+//! - An index is read only while the progress of the snapshot says that it is complete.
 #![forbid(unsafe_code)]
 
 mod added_columns;
@@ -46,6 +47,7 @@ mod borrowing;
 pub mod bound;
 mod closing;
 pub mod copies;
+pub mod cuts;
 mod erasure;
 mod erasure_turn;
 pub mod feed;
@@ -62,17 +64,23 @@ mod lender;
 mod load_ends;
 mod loads;
 pub mod maintainer;
+mod offers;
 pub mod permits;
 pub mod pins;
 pub mod plan;
 pub mod ranges;
 pub mod rates;
+pub mod reading;
 pub mod relay;
+pub mod remote;
+mod remote_entries;
 pub mod request;
 pub mod routing;
 pub mod rows;
 mod seeding;
 pub mod shards;
+pub mod snapshot;
+pub mod snapshot_request;
 mod state;
 pub mod step_size;
 mod store;

@@ -13,6 +13,7 @@ use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::advance::{Stepper, WriteGuard, is_far_ahead};
 use crate::copies::State;
+use crate::feed::Updates;
 use crate::host::DataflowHost;
 pub use crate::host::changed;
 use crate::pins::Freshness;
@@ -20,12 +21,17 @@ use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
 pub use crate::ranges::ends;
 use crate::request::{Frontiers, includes, merge};
+use crate::routing::Key;
+use crate::snapshot::Snapshot;
 
 /// The longest wait of [`Maintainer::catch_up`] for a cut. It outlasts a failover.
 const CUT_WAIT_MAX: Duration = Duration::from_secs(6);
 
+/// The longest time for which a copy waits for the cut of a statement that it has overtaken before.
+const PRECEDENCE_MAX: Duration = Duration::from_secs(2);
+
 /// A copy that is readable and does not advance.
-pub type ReadGuard = OwnedRwLockReadGuard<State>;
+pub(crate) type ReadGuard = OwnedRwLockReadGuard<State>;
 
 /// Opens and advances the copies of one node.
 pub struct Maintainer<'a> {
@@ -45,7 +51,7 @@ impl Maintainer<'_> {
         let attempt = async {
             // A cut may wait for an undecided transaction, so it is taken before the lock.
             let newest = self.pin_newest(view, &plan).await;
-            let (state, progress) = self.lock(view, &plan).await?;
+            let (state, progress) = self.lock_in_turn(view, &plan).await?;
             // The lag is measured in the streams that the status names, even before a step.
             for stream in &plan.streams {
                 state.status().progress.frontiers.entry(stream.id).or_default();
@@ -137,8 +143,47 @@ impl Maintainer<'_> {
         Ok((state, progress))
     }
 
+    /// Like [`Maintainer::lock`], after the statements that have asked for precedence.
+    async fn lock_in_turn(
+        &self,
+        view: &View,
+        plan: &Arc<DataflowPlan>,
+    ) -> Result<(WriteGuard, Progress), SqlError> {
+        let copy = self.host.copies()?.copy(view.id, plan.shard);
+        let locked = self.lock(view, plan).await?;
+        if copy.precedence.is_closed() {
+            return Ok(locked);
+        }
+        drop(locked);
+        let _timed_out = tokio::time::timeout(PRECEDENCE_MAX, copy.precedence.closed()).await;
+        Box::pin(self.lock(view, plan)).await
+    }
+
+    /// Returns a snapshot that includes at least the events of `pins`, at the time of the call.
+    pub async fn read(
+        &self,
+        view: &View,
+        plan: &Arc<DataflowPlan>,
+        pins: &Pins,
+    ) -> Result<Snapshot, SqlError> {
+        Ok(self.reach(view, plan, pins).await?.snapshot())
+    }
+
+    /// Like [`Maintainer::read`], with the later changes of the rows, or of those with a key.
+    pub async fn follow(
+        &self,
+        view: &View,
+        plan: &Arc<DataflowPlan>,
+        pins: &Pins,
+        key: Option<&Key>,
+    ) -> Result<(Snapshot, Updates), SqlError> {
+        let locked = self.lock(view, plan).await?;
+        let mut state = self.advance_beyond(view, plan, locked, pins).await?;
+        Ok((state.snapshot(), state.feed.subscribe_to(key, &self.host.copies()?.backlog)))
+    }
+
     /// Returns a copy that includes at least the events of `pins`, at the time of the call.
-    pub async fn reach(
+    pub(crate) async fn reach(
         &self,
         view: &View,
         plan: &Arc<DataflowPlan>,
@@ -165,7 +210,7 @@ impl Maintainer<'_> {
             return Ok(state);
         }
         drop(state);
-        let (state, progress) = self.lock(view, plan).await?;
+        let (state, progress) = self.lock_in_turn(view, plan).await?;
         if is_enough(&state) {
             return Ok(state.downgrade());
         }

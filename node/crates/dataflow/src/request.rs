@@ -10,7 +10,7 @@
 //! audit:       view u64 | shard u32 | fingerprint u64
 //! follow:      lease u64
 //! export:      view u64 | shard u32 | fingerprint u64
-//! reach built: as reach
+//! snapshot:    see `snapshot_request`
 //! frontiers:   list of (stream u64 | list of (partition u32 | next offset u64))
 //! ```
 //!
@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::codec::{Malformed, Reader, Writer};
-use alluvium_core::ids::{StreamId, ViewId};
+use alluvium_core::ids::StreamId;
 use alluvium_core::meta::holds_codec::{decode_positions, encode_positions};
 use alluvium_core::stream::Frontier;
 use alluvium_formats::rows::decode_any_payload;
@@ -40,22 +40,13 @@ use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 
 use crate::feed::Update;
+pub use crate::snapshot_request::ShardId;
+use crate::snapshot_request::SnapshotRequest;
 
 const VERSION: u8 = 1;
 
 /// The frontier of each stream.
 pub type Frontiers = BTreeMap<StreamId, Frontier>;
-
-/// One shard of one generation, as the asking node has planned it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShardId {
-    /// The generation.
-    pub view: ViewId,
-    /// The number of the shard.
-    pub shard: u32,
-    /// The fingerprint of its plan.
-    pub fingerprint: u64,
-}
 
 /// A request to the node that maintains a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,8 +67,8 @@ pub enum ShardRequest {
     Follow(u64),
     /// Sends the stored state of a copy. The response is its progress, and then its chunks.
     Export(ShardId),
-    /// Like [`ShardRequest::Reach`], but fails at once unless the node has a copy that is built.
-    ReachBuilt(ShardId, Frontiers),
+    /// Reads without stopping the shard. Needs cluster version 11.
+    Snapshot(SnapshotRequest),
 }
 
 impl ShardRequest {
@@ -114,10 +105,9 @@ impl ShardRequest {
                 writer.u8(7);
                 id.encode(&mut writer);
             }
-            ShardRequest::ReachBuilt(id, frontiers) => {
+            ShardRequest::Snapshot(request) => {
                 writer.u8(8);
-                id.encode(&mut writer);
-                encode_positions(&mut writer, frontiers);
+                request.encode(&mut writer);
             }
         }
         writer.finish()
@@ -143,28 +133,12 @@ impl ShardRequest {
             5 => ShardRequest::Audit(ShardId::decode(reader)?),
             6 => ShardRequest::Follow(reader.u64()?),
             7 => ShardRequest::Export(ShardId::decode(reader)?),
-            8 => ShardRequest::ReachBuilt(ShardId::decode(reader)?, decode_positions(reader)?),
+            8 => ShardRequest::Snapshot(SnapshotRequest::decode(reader)?),
             found => {
                 return Err(Malformed::Unknown { what: "request", found: found.into(), at: 1 });
             }
         };
         reader.end().map(|()| request)
-    }
-}
-
-impl ShardId {
-    fn encode(self, writer: &mut Writer) {
-        writer.u64(self.view.0);
-        writer.u32(self.shard);
-        writer.u64(self.fingerprint);
-    }
-
-    fn decode(reader: &mut Reader<'_>) -> Result<ShardId, Malformed> {
-        Ok(ShardId {
-            view: ViewId(reader.u64()?),
-            shard: reader.u32()?,
-            fingerprint: reader.u64()?,
-        })
     }
 }
 
@@ -228,7 +202,7 @@ pub fn includes(frontiers: &Frontiers, floor: &Frontiers) -> bool {
 }
 
 /// Advances each partition of `frontiers` that lies before `other`.
-pub(crate) fn merge(frontiers: &mut Frontiers, other: &Frontiers) {
+pub fn merge(frontiers: &mut Frontiers, other: &Frontiers) {
     for (stream, reached) in other {
         frontiers.entry(*stream).or_default().merge(reached);
     }

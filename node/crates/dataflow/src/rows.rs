@@ -4,13 +4,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{KeyRange, StepError};
+use alluvium_views::dataflow::{KeyRange, StepError, Stored};
 use arrow::array::RecordBatch;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use tokio::sync::mpsc;
 
-use crate::copies::{StateStore, blocking};
+use crate::copies::blocking;
 use crate::plan::DataflowPlan;
 
 /// Batches of a result, in stored order.
@@ -31,7 +31,7 @@ pub struct Chosen {
 /// Begins to read at least some ranges of an order. Returns the order that it has chosen.
 pub async fn begin_ranges(
     plan: Arc<DataflowPlan>,
-    store: Arc<dyn StateStore>,
+    store: Arc<dyn Stored>,
     order: usize,
     mut ranges: Vec<KeyRange>,
 ) -> Result<(usize, Batches), SqlError> {
@@ -39,7 +39,7 @@ pub async fn begin_ranges(
         let chosen = Chosen { order, range: ranges.swap_remove(0) };
         return Ok((order, begin(plan, store, chosen).await));
     }
-    // Each range needs an iterator of its own, so all are read while the copy is locked.
+    // Each range needs an iterator of its own, so all are read at once.
     let of = Arc::clone(&plan);
     let from = Arc::clone(&store);
     match blocking(move || of.order(order).collect(&*from, &ranges, LISTED_MAX)).await? {
@@ -50,13 +50,13 @@ pub async fn begin_ranges(
 }
 
 /// Begins to read all rows. When this returns, later steps no longer affect them.
-pub async fn begin_all(plan: Arc<DataflowPlan>, store: Arc<dyn StateStore>) -> Batches {
+pub async fn begin_all(plan: Arc<DataflowPlan>, store: Arc<dyn Stored>) -> Batches {
     let range = plan.graph.output.all();
     begin(plan, store, Chosen { order: 0, range }).await
 }
 
 /// Begins to read one range.
-pub async fn begin(plan: Arc<DataflowPlan>, store: Arc<dyn StateStore>, chosen: Chosen) -> Batches {
+pub async fn begin(plan: Arc<DataflowPlan>, store: Arc<dyn Stored>, chosen: Chosen) -> Batches {
     let (sender, mut receiver) = mpsc::channel(1);
     let read_all = move || {
         let read = plan.order(chosen.order).read(&*store, &chosen.range, &mut |batch| {

@@ -1,22 +1,22 @@
-//! Holds the shards of a view at one frontier for a statement, wherever they are.
+//! Sends requests to the shards of a view, wherever they are, and stops them at one frontier.
 //!
-//! A lease is the remote form of the lock on a copy. Every statement takes its locks and leases in
-//! the order of view and shard, so none waits for another in a cycle.
+//! Everyone stops shards in the order of view and shard, so none waits for another in a cycle.
+//! From cluster version 11 on, statements read [snapshots](crate::remote) instead.
 //!
-//! A table or a view without shards counts as one shard, which every node maintains.
+//! A table or a view without shards counts as one shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
-use alluvium_core::meta::version::{FORWARDED_READS, GRAPH_FINGERPRINTS};
+use alluvium_core::meta::version::GRAPH_FINGERPRINTS;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::{KeyRange, Progress};
 use bytes::Bytes;
-use futures::future::{join_all, try_join_all};
+use futures::future::try_join_all;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -46,7 +46,7 @@ pub struct Shards {
     /// The plan of the whole view.
     pub plan: Arc<DataflowPlan>,
     /// The node on which each shard was found built. It is asked before the holders.
-    built: BTreeMap<u32, Option<NodeId>>,
+    pub(crate) built: BTreeMap<u32, Option<NodeId>>,
 }
 
 /// The shards of a view while they are held.
@@ -73,11 +73,11 @@ impl Shards {
         Shards { host, view, plan, built: BTreeMap::new() }
     }
 
-    fn numbers(&self) -> std::ops::Range<u32> {
+    pub(crate) fn numbers(&self) -> std::ops::Range<u32> {
         0..self.plan.shards().unwrap_or(1)
     }
 
-    async fn ask(
+    pub(crate) async fn ask(
         &self,
         node: Option<NodeId>,
         request: ShardRequest,
@@ -101,11 +101,11 @@ impl Shards {
         };
         let entry = views.get(&self.view.definition.name);
         let mut generations = entry.iter().flat_map(|it| it.next.iter().chain([&it.current]));
-        (self.plan.is_table || generations.any(|view| view.id == self.view.id))
+        (self.plan.is_table || generations.any(|view| view.id == self.view.id.generation()))
             && self.plan.streams.iter().all(is_unaltered)
     }
 
-    fn id(&self, shard: u32) -> Result<ShardId, SqlError> {
+    pub(crate) fn id(&self, shard: u32) -> Result<ShardId, SqlError> {
         let plan = self.plan.of_shard(shard)?;
         let knows_graphs = GRAPH_FINGERPRINTS <= self.host.cluster_version();
         let fingerprint =
@@ -114,7 +114,7 @@ impl Shards {
     }
 
     /// Returns the nodes that maintain a shard, and then all others, which may still have it.
-    fn possible_holders(&self, shard: u32) -> Vec<Option<NodeId>> {
+    pub(crate) fn possible_holders(&self, shard: u32) -> Vec<Option<NodeId>> {
         let mut nodes = self.host.shard_holders(&self.view, shard);
         let peers = self.host.live_peers().into_iter().map(Some);
         for node in [None].into_iter().chain(peers) {
@@ -126,7 +126,7 @@ impl Shards {
     }
 
     /// Returns the first of a shard's nodes that answers, and its response.
-    async fn ask_any(
+    pub(crate) async fn ask_any(
         &self,
         shard: u32,
         request: impl Fn(ShardId) -> ShardRequest,
@@ -154,8 +154,9 @@ impl Shards {
             }
             tokio::time::sleep(PAUSE).await;
         }
+        let part = self.plan.shards().map(|_| format!("shard {shard} of ")).unwrap_or_default();
         Err(SqlError::unavailable(format!(
-            "shard {shard} of view \"{}\": {reason}",
+            "{part}view \"{}\": {reason}",
             self.view.definition.name
         )))
     }
@@ -164,28 +165,6 @@ impl Shards {
     pub async fn reach(&self, floor: &Frontiers) -> Result<(), SqlError> {
         let request = |id| ShardRequest::Reach(id, floor.clone());
         try_join_all(self.numbers().map(|shard| self.ask_any(shard, request))).await.map(drop)
-    }
-
-    /// Advances one built copy of each shard beyond `floor`, and prefers those from now on. Returns
-    /// false if some shard has none.
-    pub async fn reach_built(&mut self, floor: &Frontiers) -> bool {
-        if self.host.cluster_version() < FORWARDED_READS {
-            return false;
-        }
-        let found = join_all(self.numbers().map(|shard| self.find_built(shard, floor))).await;
-        self.built = found.into_iter().flatten().collect();
-        self.built.len() == self.numbers().len()
-    }
-
-    /// Returns a shard with the first node whose copy is built, and has passed `floor`.
-    async fn find_built(&self, shard: u32, floor: &Frontiers) -> Option<(u32, Option<NodeId>)> {
-        let id = self.id(shard).ok()?;
-        for node in self.possible_holders(shard) {
-            if self.ask(node, ShardRequest::ReachBuilt(id, floor.clone())).await.is_ok() {
-                return Some((shard, node));
-            }
-        }
-        None
     }
 
     /// Stops every shard somewhere at or beyond `floor`.
@@ -259,11 +238,7 @@ impl Leases {
                 Progress::decode(&first(&mut response.await?).await?).map_err(SqlError::unavailable)
             });
         }
-        let each = try_join_all(each).await?;
-        let rows = each.iter().map(|shard| shard.rows).sum();
-        let quarantined = each.iter().map(|shard| shard.quarantined).sum();
-        let time = each.first().and_then(|shard| shard.time);
-        Ok(Progress { rows, quarantined, frontiers, time, ..Progress::default() })
+        Ok(Progress { frontiers, ..totals(&try_join_all(each).await?) })
     }
 }
 
@@ -306,12 +281,19 @@ impl Leased {
     }
 }
 
-async fn first(response: &mut FragmentOutput) -> Result<Bytes, SqlError> {
+/// Returns the progress of a view whose shards stand at one frontier.
+pub(crate) fn totals(shards: &[Progress]) -> Progress {
+    let rows = shards.iter().map(|shard| shard.rows).sum();
+    let quarantined = shards.iter().map(|shard| shard.quarantined).sum();
+    Progress { rows, quarantined, ..shards.first().cloned().unwrap_or_default() }
+}
+
+pub(crate) async fn first(response: &mut FragmentOutput) -> Result<Bytes, SqlError> {
     response.try_next().await?.ok_or_else(|| SqlError::unavailable("a shard's response is empty"))
 }
 
-impl std::fmt::Debug for Leased {
+impl std::fmt::Debug for Leases {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Leased").field(&self.leases).finish()
+        f.debug_tuple("Leases").field(&self.leased.leases).finish()
     }
 }

@@ -33,7 +33,7 @@ impl State {
     }
 
     /// Makes an open state that of a plan which differs only in its indexes. Returns false if the
-    /// state must be opened instead. Nothing is written, so it does not block, and forks may go on.
+    /// state must be opened instead. Nothing is written, so it does not block.
     pub(super) fn change_indexes(&mut self, plan: &DataflowPlan) -> bool {
         let Some(progress) = &mut self.progress else { return false };
         if progress.fingerprint != plan.fingerprint || self.store.is_damaged() {
@@ -230,7 +230,6 @@ impl State {
             return Err(StepError::Stopped);
         }
         let stored = Progress { fingerprint: plan.text_fingerprint, ..progress.clone() };
-        self.forks.preserve(writes)?;
         Ok(self.store.write(writes, &stored.encode())?)
     }
 

@@ -1,6 +1,7 @@
 //! The interface to the stored state of a copy.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use alluvium_views::dataflow::{StorageError, Stored, Writes};
 use bytes::Bytes;
@@ -9,6 +10,9 @@ use bytes::Bytes;
 pub trait StateStore: Stored {
     /// Returns the progress of the last write, unless there was none or the state is lost.
     fn progress(&self) -> Result<Option<Vec<u8>>, StorageError>;
+
+    /// Returns the state as it is now, only for reading. Does not block.
+    fn snapshot(&self) -> Arc<dyn StateStore>;
 
     /// Applies writes atomically. A crash may undo the latest ones, each as a whole.
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError>;

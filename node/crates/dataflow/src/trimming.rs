@@ -3,7 +3,7 @@
 //! Deleting too much costs time, but no result: a reader that lacks entries is built again, and a
 //! view that lacks rows replays its table.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use alluvium_core::ids::{StreamId, ViewId};
 use alluvium_core::stream::Frontier;
@@ -112,10 +112,12 @@ impl Dataflows {
         present: &Frontier,
         state: &mut State,
     ) -> Result<bool, SqlError> {
-        let readers = self.inspect_all(|status| {
+        let mut readers = self.inspect_all(|status| {
             let frontier = status.progress.frontiers.get(&table);
             frontier.filter(|_| status.tables.values().any(|id| *id == table)).cloned()
         });
+        let bookmarks = Vec::from_iter(self.bookmarked.lock().iter().filter_map(Weak::upgrade));
+        readers.extend(bookmarks.iter().filter_map(|frontiers| frontiers.get(&table)).cloned());
         let pinned = state.status().pinned.clone();
         let mut is_done = true;
         state.amend(|stored, progress| {

@@ -54,6 +54,7 @@ mod log_writer;
 mod metrics;
 pub mod nice;
 mod open_logs;
+mod open_snapshots;
 mod options;
 mod page_cache;
 mod partition_log;

@@ -18,6 +18,7 @@ use crate::keys;
 use crate::keys::replica::ReplicaRow;
 use crate::lock::DirectoryLock;
 use crate::metrics::StoreMetrics;
+use crate::open_snapshots::OpenSnapshots;
 use crate::options::{SealStep, StoreOptions};
 use crate::removal::Remover;
 use crate::staged::StagedSnapshots;
@@ -59,6 +60,7 @@ pub(crate) struct ViewWrites {
     pub(crate) flushed_at_micros: AtomicU64,
     /// The size of the long keys that were written since the last flush for their sake.
     pub(crate) long_key_bytes: AtomicUsize,
+    pub(crate) snapshots: OpenSnapshots,
 }
 
 /// A closure that the manifest thread runs for another thread.

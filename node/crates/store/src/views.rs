@@ -13,6 +13,7 @@
 mod cursor;
 mod long_keys;
 mod rows;
+mod snapshot;
 mod sorted_keys;
 mod transfer;
 
@@ -27,6 +28,7 @@ use alluvium_core::ids::{Offset, ViewId};
 use rocksdb::WriteBatch;
 
 use self::long_keys::long_key_bytes;
+use self::snapshot::OwnedSnapshot;
 use crate::error::StoreError;
 use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
 use crate::shared::Shared;
@@ -85,11 +87,12 @@ pub type VisitGroup<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 #[derive(Clone)]
 pub struct ViewStates {
     shared: Arc<Shared>,
+    snapshot: Option<Arc<OwnedSnapshot>>,
 }
 
 impl ViewStates {
     pub(crate) fn new(shared: Arc<Shared>) -> ViewStates {
-        ViewStates { shared }
+        ViewStates { shared, snapshot: None }
     }
 
     /// Returns the progress row of the last checkpoint. There is none during an import, or
@@ -98,7 +101,10 @@ impl ViewStates {
     /// # Errors
     /// [`StoreError::CorruptView`] if the row is corrupt.
     pub fn row(&self, id: ViewPartitionId) -> Result<Option<Vec<u8>>, StoreError> {
-        checked_row(id, self.shared.databases.get_state(&view_row::key(id)))
+        checked_row(
+            id,
+            self.shared.databases.get_state_with(&view_row::key(id), &self.read_options()),
+        )
     }
 
     /// Returns the progress row of the last durable checkpoint, which [`ViewStates::row`] would
@@ -182,7 +188,9 @@ impl ViewStates {
     ) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
         let keys: Vec<_> = groups.iter().map(|group| view_group::key(id, group)).collect();
         let mut values = Vec::with_capacity(keys.len());
-        for (key, found) in keys.iter().zip(self.shared.databases.get_states(&keys)) {
+        for (key, found) in
+            keys.iter().zip(self.shared.databases.get_states(&keys, &self.read_options()))
+        {
             let group = &key[keys::VIEW_KEY_BYTES..];
             let found = found
                 .map_err(StoreError::database("read the state database"))
@@ -226,7 +234,7 @@ impl ViewStates {
         if after <= first {
             return Ok(());
         }
-        let mut rows = self.shared.databases.state_rows(&first, &after);
+        let mut rows = self.shared.databases.state_rows_with(&first, &after, self.read_options());
         loop {
             // Corruption that RocksDB reports is somewhere after the start of the range.
             let row = rows.previous().map_err(|error| error.of_view(id, GROUP, start))?;
@@ -264,7 +272,7 @@ impl ViewStates {
         if after <= first {
             return Ok(());
         }
-        let mut rows = self.shared.databases.state_rows(&first, &after);
+        let mut rows = self.shared.databases.state_rows_with(&first, &after, self.read_options());
         let mut last = start.to_vec();
         loop {
             // Corruption that RocksDB reports is somewhere after the last group read.
@@ -381,6 +389,9 @@ impl ViewStates {
         // Flush first, because dropping files takes effect immediately. Otherwise a crash could
         // leave a progress row with some of its groups missing.
         databases.flush_state()?;
+        if self.shared.views.snapshots.any(is_gone) {
+            return Ok(());
+        }
         for prefix in [view_value::TAG, view_group::TAG].map(prefix) {
             databases.drop_state_files(&prefix, &keys::after_prefix(&prefix))?;
         }

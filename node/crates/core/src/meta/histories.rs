@@ -7,7 +7,8 @@ use std::sync::Arc;
 use super::holds::{CopyId, FlushedCopy, HeldStream, History, HoldChange, Holds, Inputs};
 use super::layers::is_layered;
 use super::members::{Member, MemberState};
-use super::version::DATAFLOW_HISTORY;
+use super::version::{DATAFLOW_HISTORY, FORWARDED_READS};
+use super::view_placement::ViewPlacement;
 use super::{Meta, MetaOutcome};
 use crate::ids::{GroupId, NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use crate::stream::{Frontier, Stream};
@@ -18,6 +19,15 @@ impl Meta {
     #[must_use]
     pub fn holds(&self) -> &Arc<Holds> {
         &self.holds
+    }
+
+    /// Returns the nodes that maintain the views without shards.
+    #[must_use]
+    pub fn view_placement(&self) -> ViewPlacement {
+        if self.cluster_version() < FORWARDED_READS {
+            return ViewPlacement::default();
+        }
+        ViewPlacement::new(self.streams(), self.views(), self.members())
     }
 
     /// Returns true if a live node must stay, because it may have state that others still lack.
@@ -112,9 +122,10 @@ impl Meta {
         // Derive the histories.
         let mut holds = Holds { serial: self.holds.serial, ..Holds::default() };
         let mut read = BTreeSet::new();
+        let placement = self.view_placement();
         for view in self.views.generations() {
             read.extend(self.joined_tables(view));
-            let Some(history) = self.history_of(view) else { continue };
+            let Some(history) = self.history_of(view, &placement) else { continue };
             read.extend(history.origins.keys().chain(&history.tables).copied());
             holds.views.insert(view.id, Arc::new(history));
         }
@@ -195,7 +206,7 @@ impl Meta {
 
     /// Returns the history that a generation has with its present inputs. Once it has one, it
     /// keeps it, because an owner may still act on a retention that was just removed.
-    fn history_of(&self, view: &View) -> Option<History> {
+    fn history_of(&self, view: &View, placement: &ViewPlacement) -> Option<History> {
         if !self.reads_events(view) {
             return None;
         }
@@ -233,7 +244,7 @@ impl Meta {
             || inherited.is_some();
 
         let tables = tables.iter().map(|table| table.id).collect();
-        let holders = self.holders_of(view);
+        let holders = self.holders_of(view, placement);
         let erasures = known.map(|known| known.erasures.clone()).unwrap_or_default();
         let mut history =
             History { origins, tables, version, awaits_rebuild, holders, flushed, erasures };
@@ -262,10 +273,13 @@ impl Meta {
         newer.any(|view| self.joined_tables(view).contains(&table))
     }
 
-    fn holders_of(&self, view: &View) -> BTreeSet<CopyId> {
+    fn holders_of(&self, view: &View, placement: &ViewPlacement) -> BTreeSet<CopyId> {
         let members = self.members().values();
         let Some(sharding) = view.definition.options.sharding else {
             let live = members.filter(|member| member.is_member() && member.alive);
+            let placed = placement.holders(view.id);
+            let live =
+                live.filter(|member| placed.is_none_or(|nodes| nodes.contains(&member.node)));
             return live.map(|member| CopyId { node: member.node, shard: 0 }).collect();
         };
         let staying = members

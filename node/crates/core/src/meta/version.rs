@@ -98,8 +98,8 @@ pub const TIME_IN_VIEWS: u32 = 11;
 /// From this version on, a dataflow can read a stream with a retention, whose events it holds.
 pub const DATAFLOW_HISTORY: u32 = 11;
 
-/// From this version on, a node reads another's copy of a table or dataflow while it builds its
-/// own.
+/// From this version on, a node reads snapshots of the tables and dataflows of other nodes, and a
+/// view without shards has copies on only some nodes.
 pub const FORWARDED_READS: u32 = 11;
 
 /// From this version on, a dataflow can have a watermark, and any view `idle_after`.

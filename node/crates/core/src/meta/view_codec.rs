@@ -324,14 +324,16 @@ pub(super) fn decode_change_log(reader: &mut Reader<'_>) -> Result<ChangeLog, Ma
     Ok(ChangeLog { id: reader.u64()?, history: Duration::from_micros(reader.u64()?) })
 }
 
-pub(crate) fn encode_optional(writer: &mut Writer, value: Option<u64>) {
+/// Writes a flag, and the number if there is one.
+pub fn encode_optional(writer: &mut Writer, value: Option<u64>) {
     writer.flag(value.is_some());
     if let Some(value) = value {
         writer.u64(value);
     }
 }
 
-pub(crate) fn decode_optional(reader: &mut Reader<'_>) -> Result<Option<u64>, Malformed> {
+/// Reads the output of [`encode_optional`].
+pub fn decode_optional(reader: &mut Reader<'_>) -> Result<Option<u64>, Malformed> {
     match reader.flag()? {
         true => Ok(Some(reader.u64()?)),
         false => Ok(None),

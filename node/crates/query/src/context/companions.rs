@@ -1,7 +1,7 @@
 //! Decides when a view that is no dataflow is read from a [companion](View::companion).
 //!
 //! A lookup or subscription that the view's groups cannot serve always is. A query is only while
-//! this node's copy is current, and otherwise computes the same rows itself.
+//! a holder's copy is current, and otherwise computes the same rows itself.
 
 use std::sync::Arc;
 
@@ -9,8 +9,9 @@ use alluvium_core::ids::ViewId;
 use alluvium_core::meta::version::SHARED_STATE;
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{Companion, View, ViewCatalog};
-use alluvium_dataflow::copies::CopyStatus;
 use alluvium_dataflow::ranges::Pins;
+use alluvium_dataflow::reading::Reading;
+use alluvium_dataflow::snapshot_request::Need;
 use alluvium_sql::error::SqlError;
 
 use super::{Context, Pinned};
@@ -64,7 +65,9 @@ impl Context {
         let has_rows = options.needs_rows();
         let own = own.ok().filter(|own| has_rows || own.compiled.plan.rows().is_none());
         let companion = own.and_then(|own| self.rows_companion(&own, streams, views).ok());
-        if let Some((companion, dataflows)) = companion.as_ref().zip(self.host.dataflows()) {
+        if let Some((companion, dataflows)) = companion.as_ref().zip(self.host.dataflows())
+            && self.holds_whole(view)
+        {
             dataflows.record_read(companion.view.id, 0);
         }
         Ok(companion)
@@ -89,7 +92,7 @@ impl Context {
         has_work.then(|| self.compiler.cheap_companion(of, streams, views)).flatten()
     }
 
-    /// Returns the [`Context::query_companion`] if this node has a copy that a query may read.
+    /// Returns the [`Context::query_companion`] if it has a copy that a query may read.
     pub(super) fn built_companion(
         &self,
         of: &ReferencedView,
@@ -102,29 +105,28 @@ impl Context {
         let companion = self.query_companion(of, streams, views)?;
         let plan = companion.compiled.dataflow.as_ref()?;
         let dataflows = self.host.dataflows()?;
-        dataflows.record_read(companion.view.id, 0);
-        let progress = dataflows.inspect(companion.view.id, |status| status.progress.clone())?;
-
-        // A query fails on a row that a companion leaves out.
-        let ids = plan.layers.below.iter().map(|below| below.view.id).chain([companion.view.id]);
-        let is_whole = |status: &CopyStatus| status.progress.quarantined == 0;
-        let mut companions = ids.filter(|id| id.companion().is_some());
-        let is_usable = companions.all(|id| dataflows.inspect(id, is_whole) == Some(true))
-            && progress.fingerprint == plan.fingerprint
-            && self.maintainer().follows_inputs(plan, &progress);
-        is_usable.then_some(companion)
+        let id = companion.view.id;
+        if !self.holds_whole(&companion.view) {
+            return dataflows.current_elsewhere.lock().contains(&id).then_some(companion);
+        }
+        dataflows.record_read(id, 0);
+        self.maintainer().can_serve_queries(id, plan).then_some(companion)
     }
 
-    /// Returns true if this node has built some companion of a generation.
+    /// Returns true if this node knows some companion of a generation to be built.
     pub(super) fn has_built_companion(&self, view: ViewId) -> bool {
         let Some(dataflows) = self.host.dataflows() else { return false };
-        let mut kinds = [Companion::Rows, Companion::Ranked].into_iter();
-        kinds.any(|kind| dataflows.is_built(view.with_companion(kind), 0))
+        let ids = [Companion::Rows, Companion::Ranked].map(|kind| view.with_companion(kind));
+        ids.iter()
+            .any(|id| dataflows.is_built(*id, 0) || dataflows.current_elsewhere.lock().contains(id))
     }
 
     /// Returns true if a statement would wait long for one of its companions.
     pub(super) fn has_lagging_companion(&self, pinned: &Pinned) -> bool {
-        let mut companions = pinned.named.iter().filter(|it| it.view.id.companion().is_some());
+        let mut companions = pinned
+            .named
+            .iter()
+            .filter(|it| it.view.id.companion().is_some() && self.holds_whole(&it.view));
         companions.any(|ReferencedView { view, compiled }| {
             let pins: Pins = pinned.pins.iter().map(|it| (it.0.id, it.clone())).collect();
             let both = self.host.dataflows().zip(compiled.dataflow.as_ref());
@@ -132,7 +134,7 @@ impl Context {
         })
     }
 
-    /// Lets this node build the companions of the views that a query has computed from `rows`.
+    /// Lets their holders build the companions of views that a query has computed from `rows`.
     pub(super) fn request_companions(&self, named: &[ReferencedView], rows: usize) {
         let Some(dataflows) = self.host.dataflows().filter(|_| COMPANION_ROWS_MIN <= rows) else {
             return;
@@ -142,7 +144,22 @@ impl Context {
             if let Some(of) = self.referenced(&known.view, &streams, &views)
                 && let Some(companion) = self.query_companion(&of, &streams, &views)
             {
-                dataflows.request(companion.view.id);
+                let id = companion.view.id;
+                if self.holds_whole(&companion.view) {
+                    dataflows.request(id);
+                } else if let Some(plan) = &companion.compiled.dataflow {
+                    let holders = self.shards(&companion.view, plan);
+                    let dataflows = Arc::clone(&dataflows);
+                    tokio::spawn(async move {
+                        if holders
+                            .probe(0, Need::Current)
+                            .await
+                            .is_ok_and(|each| each.contains(&true))
+                        {
+                            dataflows.current_elsewhere.lock().insert(id);
+                        }
+                    });
+                }
             }
         }
     }
@@ -163,6 +180,7 @@ impl Context {
             let id = view.id.with_companion(kind);
             let is_needed = has_rows && kind == Companion::Rows
                 || ranked.as_ref().is_some_and(|ranked| ranked.view.id == id);
+            let is_needed = is_needed && self.holds_whole(view);
             let exists = self.host.dataflows().is_some_and(|it| it.existing_copy(id).is_some());
             if (is_needed || exists)
                 && let Ok(companion) = self.compiler.companion(&of, kind, &streams, &views)
@@ -171,23 +189,6 @@ impl Context {
             }
         }
         companions
-    }
-
-    /// Returns the notices about what the folds and views below some stored rows leave out.
-    pub(super) fn input_notices(&self, rows: &RowsTable) -> Vec<String> {
-        let mut notices = Vec::new();
-        let Some(dataflows) = self.host.dataflows().filter(|_| rows.plan.is_derived()) else {
-            return notices;
-        };
-        for view in rows.plan.layers.below.iter().map(|below| &below.view).chain([&rows.view]) {
-            let name = &view.definition.name;
-            dataflows.inspect(view.id, |CopyStatus { progress, .. }| {
-                notices.extend(quarantine_notice(name, progress.links.omitted_events));
-                let of_rows = quarantined_rows_notice(name, progress.quarantined);
-                notices.extend(of_rows.filter(|_| view.id != rows.view.id));
-            });
-        }
-        notices
     }
 
     /// Compiles a generation as the catalog now has it.
@@ -201,4 +202,19 @@ impl Context {
         let view = entry.next.iter().chain([&entry.current]).find(|it| it.id == view.id)?;
         self.compiler.referenced(view, streams, views).ok()
     }
+}
+
+/// Returns the notices about what the folds and views below some stored rows leave out.
+pub(super) fn input_notices(rows: &RowsTable, reading: &Reading) -> Vec<String> {
+    let mut notices = Vec::new();
+    for (below, omitted) in rows.plan.layers.below.iter().zip(&reading.omitted) {
+        let name = &below.view.definition.name;
+        notices.extend(quarantine_notice(name, omitted.events));
+        notices.extend(quarantined_rows_notice(name, omitted.rows));
+    }
+    notices.extend(quarantine_notice(
+        &rows.view.definition.name,
+        reading.progress.links.omitted_events,
+    ));
+    notices
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::view::View;
-use alluvium_dataflow::copies::{State, blocking};
+use alluvium_dataflow::copies::blocking;
 use alluvium_dataflow::maintainer::{Maintainer, changed};
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::ranges::has_events_from;
-use alluvium_dataflow::rows::Batches;
+use alluvium_dataflow::rows::{Batches, begin_all};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_views::fold::group_hash;
@@ -30,7 +30,7 @@ impl Context {
         let mut scratch =
             Arc::clone(&self.dataflows()?.copy(view.id, plan.shard).scratch).write_owned().await;
         let pins = self.pin_sources(plan, &Freshness::Linearizable).await?;
-        let mut held = self.maintainer().reach(view, plan, &pins).await?;
+        let mut held = self.maintainer().read(view, plan, &pins).await?;
         scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
         (scratch, _) = self.maintainer().stepper(view, plan)?.open(scratch).await?;
         if plan.is_derived() {
@@ -40,12 +40,10 @@ impl Context {
             let both =
                 self.maintainer().advance_derived(view, plan, vec![state, scratch], &pins).await?;
             let [state, second] = <[_; 2]>::try_from(both).map_err(|_| changed(view))?;
-            (held, scratch) = (state.downgrade(), second);
+            (held, scratch) = (state.snapshot(), second);
         }
-        let (progress, stored) =
-            (held.progress.clone().unwrap_or_default(), all(plan, &held).await);
-        drop(held);
-        let stored = summarize(stored).await?;
+        let progress = held.progress;
+        let stored = summarize(begin_all(Arc::clone(plan), held.store).await).await?;
 
         let reached = Freshness::AsOf(progress.frontiers.clone().into_iter().collect());
         let pins = self.pin_sources(plan, &reached).await?;
@@ -57,7 +55,8 @@ impl Context {
                 let maintainer = Maintainer { time: progress.time, closed, ..self.maintainer() };
                 scratch = maintainer.advance(view, plan, scratch, &pins).await?;
             }
-            rebuilt = Some(summarize(all(plan, &scratch).await).await?);
+            rebuilt =
+                Some(summarize(begin_all(Arc::clone(plan), scratch.store.clone()).await).await?);
             blocking(move || scratch.clear()).await??;
         }
 
@@ -110,10 +109,6 @@ pub(crate) const EQUAL_EXCEPT_QUARANTINED: &str = "equal except quarantined";
 struct Summary {
     rows: i64,
     digest: u128,
-}
-
-async fn all(plan: &Arc<DataflowPlan>, state: &State) -> Batches {
-    alluvium_dataflow::rows::begin_all(Arc::clone(plan), Arc::clone(&state.store)).await
 }
 
 async fn summarize(mut batches: Batches) -> Result<Summary, SqlError> {

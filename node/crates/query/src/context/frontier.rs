@@ -1,32 +1,26 @@
 //! Physical planning, which reads all streams and views of a statement at one cut.
 //!
 //! A stream can be read as of any retained offset, a dataflow can be advanced to any later one, and
-//! a fold can be read only where it is. The dataflows are therefore locked first. The folds are
-//! then read together, no earlier than the dataflows stand. Finally the streams are pinned again at
-//! the cut of the folds, and the dataflows advance to it. A view that is read alone needs none of
-//! this.
-//!
-//! Writes need the copy of their table, and must not wait for views. A statement that reads a view
-//! therefore exchanges the lock of each table for a [fork](alluvium_dataflow::fork) at once.
+//! a fold can be read only where it is. The statement therefore first takes
+//! [bookmarks](alluvium_dataflow::cuts) of its dataflows. The folds are then read together, no
+//! earlier than those. Finally the streams are pinned again at the cut of the folds, and the
+//! dataflows supply their snapshots there. A view that is read alone needs none of this.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::View;
-use alluvium_dataflow::advance::WriteGuard;
 use alluvium_dataflow::copies::blocking;
-use alluvium_dataflow::layers::Locked;
-use alluvium_dataflow::maintainer::{ReadGuard, ends, frontiers};
-use alluvium_dataflow::plan::Upstream;
+use alluvium_dataflow::cuts::{ATTEMPTS_MAX, overtaken};
+use alluvium_dataflow::maintainer::ends;
 use alluvium_dataflow::ranges::Pins;
+use alluvium_dataflow::reading::Reading;
 use alluvium_dataflow::request::Frontiers;
-use alluvium_dataflow::shards::{Leases, Shards};
+use alluvium_dataflow::shards::Shards;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::PlanTree;
-use alluvium_views::dataflow::Progress;
 use alluvium_views::fold::Selection;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::{TableProvider, source_as_provider};
@@ -35,6 +29,7 @@ use datafusion::logical_expr::{LogicalPlan, TableScan};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::try_join_all;
 
+use super::companions::input_notices;
 use super::{Context, Pinned, Planning, staging};
 use crate::host::{
     CutRead, CutSource, Freshness, PartitionPin, ViewRead, quarantine_notice,
@@ -43,7 +38,7 @@ use crate::host::{
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::StreamTable;
 use crate::views::dataflow::read::shortcuts;
-use crate::views::dataflow::read::table::{RowsTable, Source};
+use crate::views::dataflow::read::table::RowsTable;
 use crate::views::fold::groups::GroupsTable;
 
 /// A physical plan and the facts about what it reads.
@@ -54,24 +49,22 @@ pub(crate) struct Physical {
     pub(crate) notices: Vec<String>,
 }
 
-/// A dataflow that does not advance: this node's copy, or its shards. A copy on another node counts
-/// as one shard.
-enum Stopped<C> {
-    Copy(C),
-    /// With the totals of the shards, once they have advanced.
-    Shards(Box<Leases>, Option<Box<Progress>>),
+/// The outcome of an attempt to read at one cut.
+enum Attempt<'a> {
+    Read(Vec<Reading>),
+    OvertakenBy(&'a View),
 }
+
+/// The folds of one stream, with the groups that were asked for and those that were read.
+type FoldReads = (Arc<Stream>, Vec<(Arc<View>, Selection)>, Vec<ViewRead>);
 
 /// The tables that a plan scans.
 #[derive(Default)]
 struct Scanned<'a> {
     /// The scans of each stream and its folds, by the stream's name.
     streams: BTreeMap<String, Scans<'a>>,
-    /// The dataflows in the order in which every statement locks them. Tables come last, so that
-    /// their forks do not grow while the statement waits for the lock of a view.
+    /// The tables and dataflows, in the order of their ids.
     dataflows: Vec<&'a RowsTable>,
-    /// The views whose changes those read, in the same order.
-    inputs: Vec<Upstream>,
     is_recursive: bool,
 }
 
@@ -120,6 +113,7 @@ impl Context {
         let scanned = scans(&optimized, planning)?;
         let mut pins: Pins = pinned.pins.iter().map(|it| (it.0.id, it.clone())).collect();
         let held = Box::pin(self.align(&pinned.freshness, &scanned, &mut pins)).await?;
+        let held = Vec::from_iter(held.into_iter().map(Arc::new));
         let Scanned { dataflows, is_recursive, .. } = scanned;
         let mut report = |stream: &str, reached: &Frontier| match as_of
             .iter_mut()
@@ -132,14 +126,15 @@ impl Context {
             report(&stream.definition.name, &ends(pins));
         }
         let mut rows_read = 0;
-        for (table, copy) in dataflows.iter().zip(&held) {
-            let Some(progress) = supply(table, copy, is_recursive) else { continue };
+        for (table, reading) in dataflows.iter().zip(&held) {
+            table.supply(reading, is_recursive);
+            let progress = &reading.progress;
             for stream in &table.plan.streams {
                 report(&stream.definition.name, &progress.frontiers[&stream.id]);
             }
             let name = &table.view.definition.name;
             notices.extend(quarantined_rows_notice(name, progress.quarantined));
-            notices.extend(self.input_notices(table));
+            notices.extend(input_notices(table, reading));
             rows_read += usize::try_from(progress.rows).unwrap_or(0);
             if !table.plan.is_table {
                 notices.extend(staging::view_notice(self, &table.view, &table.plan.streams));
@@ -164,13 +159,13 @@ impl Context {
         Ok(Physical { plan, as_of, notices })
     }
 
-    /// Moves all scans and `pins` to one cut, and holds the scanned dataflows there.
+    /// Moves all scans and `pins` to one cut, and returns the scanned dataflows there.
     async fn align(
         &self,
         freshness: &Freshness,
         scanned: &Scanned<'_>,
         pins: &mut Pins,
-    ) -> Result<Vec<Stopped<ReadGuard>>, SqlError> {
+    ) -> Result<Vec<Reading>, SqlError> {
         let tables = &scanned.dataflows;
         let others: usize =
             scanned.streams.values().map(|it| it.views.len() + it.events.len()).sum();
@@ -181,133 +176,103 @@ impl Context {
         let is_exact = tables
             .iter()
             .any(|table| table.plan.streams.iter().any(|it| freshness.is_exact(it.id)));
-        let mut elsewhere = BTreeMap::new();
-        if !is_exact {
+        let mut attempts = 0;
+        loop {
+            // Long backfills come first, so that the cut is near every bookmark.
+            let mut places = Vec::new();
             for table in tables {
-                // A long backfill runs here, while no other dataflow is locked.
-                // Another node cannot move its copy to the time of this statement's other views,
-                // nor together with their inputs.
-                let is_tied =
-                    table.plan.reads_time() || table.plan.is_derived() || scanned.is_input(table);
-                if self.may_forward(table)?
-                    && (is_alone || !is_tied)
-                    && let Some(shards) = Box::pin(self.reach_elsewhere(table, pins)).await?
-                {
-                    if table.plan.is_derived() {
-                        let (leases, totals) =
-                            shards.hold_together(frontiers(&table.plan, pins)).await?;
-                        return Ok(vec![Stopped::Shards(Box::new(leases), Some(Box::new(totals)))]);
-                    }
-                    elsewhere.insert(table.view.id, shards);
+                if is_exact {
+                    let is_elsewhere = !self.holds_whole(&table.view);
+                    places.push(is_elsewhere.then(|| self.shards(&table.view, &table.plan)));
                     continue;
                 }
-                let held = self.maintainer().reach(&table.view, &table.plan, pins).await?;
+                let reached = self.reach_for_query(table, pins).await?;
                 if is_alone {
-                    return Ok(vec![Stopped::Copy(held)]);
+                    return Ok(vec![self.read_reached(table, reached, pins).await?]);
                 }
+                places.push(reached.into_shards());
+            }
+            attempts += 1;
+            match Box::pin(self.try_cut(freshness, scanned, places, pins, 1 < attempts)).await? {
+                Attempt::Read(readings) => return Ok(readings),
+                Attempt::OvertakenBy(view) if attempts == ATTEMPTS_MAX => {
+                    return Err(overtaken(view));
+                }
+                Attempt::OvertakenBy(_) => {}
             }
         }
-        Box::pin(self.align_locked(freshness, scanned, elsewhere, pins)).await
     }
 
-    /// Locks the scanned dataflows and their inputs, and advances them to one cut. `elsewhere` has
-    /// those that are read on other nodes.
-    async fn align_locked(
+    /// Chooses a cut and reads everything there. `places` has the nodes of each dataflow, unless
+    /// that is this node's copy. An attempt that is overtaken has no effect.
+    async fn try_cut<'a>(
         &self,
         freshness: &Freshness,
-        scanned: &Scanned<'_>,
-        mut elsewhere: BTreeMap<ViewId, Shards>,
+        scanned: &Scanned<'a>,
+        places: Vec<Option<Shards>>,
         pins: &mut Pins,
-    ) -> Result<Vec<Stopped<ReadGuard>>, SqlError> {
+        has_precedence: bool,
+    ) -> Result<Attempt<'a>, SqlError> {
         // The dataflows stand at cuts of different streams, whose union need not be a cut.
-        let all = scanned.locked();
         let mut floors: Frontiers = pins.iter().map(|(id, (_, pins))| (*id, ends(pins))).collect();
-        let mut copies = Vec::new();
-        let mut leased = BTreeMap::new();
-        let lock_all = async {
-            for of in &all {
-                let id = of.view.id;
-                let (stopped, progress) =
-                    self.stop(of, elsewhere.remove(&id), pins, freshness).await?;
-                match stopped {
-                    Stopped::Copy(mut state) => {
-                        if of.plan.is_table && scanned.has_views() {
-                            state = state.fork().await;
-                        }
-                        let is_kept = scanned.dataflows.iter().any(|table| table.view.id == id);
-                        copies.push(Locked { of: of.clone(), state, is_kept });
-                    }
-                    Stopped::Shards(leases, _) => drop(leased.insert(id, leases)),
-                }
-                for (stream, reached) in progress.iter().flat_map(|it| &it.frontiers) {
-                    let Some(floor) = floors.get_mut(stream) else { continue };
-                    floor.merge(reached);
-                    if freshness.is_exact(*stream) && *floor != ends(&pins[stream].1) {
-                        return Err(passed(&of.view.definition.name));
-                    }
+        let mut time = None;
+        let mut marks = Vec::new();
+        for (table, shards) in scanned.dataflows.iter().zip(places) {
+            let marked = self.mark(table, shards, (pins, freshness), has_precedence).await?;
+            let (own_floors, own_time) = marked.floor();
+            time = time.max(own_time);
+            for (stream, reached) in &own_floors {
+                let Some(floor) = floors.get_mut(stream) else { continue };
+                floor.merge(reached);
+                if freshness.is_exact(*stream) && *floor != ends(&pins[stream].1) {
+                    return Err(passed(&table.view.definition.name));
                 }
             }
-            Ok(())
-        };
-        let maintainer = self.maintainer();
-        maintainer
-            .while_ordered(if scanned.inputs.is_empty() { &[] } else { &all }, lock_all)
-            .await?;
-        self.move_to_cut(freshness, scanned, floors, pins).await?;
-        if all.is_empty() {
-            return Ok(Vec::new());
+            marks.push(marked);
+        }
+        let mut cut = pins.clone();
+        let folds = self.move_to_cut(freshness, scanned, floors, &mut cut).await?;
+
+        // No dataflow waits for another.
+        let mut reads = Vec::new();
+        for (table, marked) in scanned.dataflows.iter().zip(marks) {
+            reads.push(self.read_marked(table, marked, &cut, time));
+        }
+        let mut readings = Vec::new();
+        for (table, reading) in scanned.dataflows.iter().zip(try_join_all(reads).await?) {
+            let Some(reading) = reading else { return Ok(Attempt::OvertakenBy(&table.view)) };
+            readings.push(reading);
         }
 
-        let mut copies = maintainer.advance_together(copies, pins).await?.into_iter();
-        let mut held = Vec::with_capacity(scanned.dataflows.len());
-        for table in &scanned.dataflows {
-            match leased.remove(&table.view.id) {
-                None => held.extend(copies.next().map(|state| Stopped::Copy(state.downgrade()))),
-                Some(leases) => {
-                    let totals = leases.advance(frontiers(&table.plan, pins)).await?;
-                    held.push(Stopped::Shards(leases, Some(Box::new(totals))));
-                }
+        for (stream, folds, groups) in folds {
+            scanned.supply(&stream, folds, groups)?;
+        }
+        for (stream, moved) in
+            cut.values().filter(|(it, moved)| ends(moved) != ends(&pins[&it.id].1))
+        {
+            if let Some(scans) = scanned.streams.get(&stream.definition.name) {
+                repin(scans, moved);
             }
         }
-        Ok(held)
+        *pins = cut;
+        Ok(Attempt::Read(readings))
     }
 
-    /// Locks a dataflow, and returns the position of its copy or of each shard. `reached` has the
-    /// shards, if the statement has found them already.
-    async fn stop(
-        &self,
-        Upstream { view, plan }: &Upstream,
-        reached: Option<Shards>,
-        pins: &Pins,
-        freshness: &Freshness,
-    ) -> Result<(Stopped<WriteGuard>, Vec<Progress>), SqlError> {
-        if reached.is_none() && plan.shards().is_none() {
-            let (state, progress) = self.maintainer().lock(view, plan).await?;
-            return Ok((Stopped::Copy(state), vec![progress]));
-        }
-        let mut floor = frontiers(plan, pins);
-        // A shard may go beyond its floor, and so past a frontier that the client has chosen.
-        floor.retain(|_, _| !matches!(freshness, Freshness::AsOf(_)));
-        let shards = reached.unwrap_or_else(|| self.shards(view, plan));
-        let leases = shards.hold(&floor).await?;
-        let progress = leases.progress.clone();
-        Ok((Stopped::Shards(Box::new(leases), None), progress))
-    }
-
-    /// Reads the folds at a cut that includes `floors`, and moves the pins and their scans there.
+    /// Reads the folds at a cut that includes `floors`, and moves the pins there.
     async fn move_to_cut(
         &self,
         freshness: &Freshness,
         scanned: &Scanned<'_>,
         mut floors: Frontiers,
         pins: &mut Pins,
-    ) -> Result<(), SqlError> {
+    ) -> Result<Vec<FoldReads>, SqlError> {
+        let mut found = Vec::new();
         let mut sources = Vec::new();
         for stream in scanned.sources(pins) {
             let mut folds = scanned.folds(&stream)?;
             if freshness.is_exact(stream.id) {
                 let reads = self.host.read_views(&folds, freshness).await?;
-                scanned.supply(&stream, std::mem::take(&mut folds), reads)?;
+                found.push((Arc::clone(&stream), std::mem::take(&mut folds), reads));
                 // Any frontier will do, unless a dataflow would stay there for other readers.
                 if !scanned.has_dataflow_of(&stream) {
                     continue;
@@ -325,7 +290,7 @@ impl Context {
         let mut moved = Vec::new();
         for (CutSource { stream, folds, .. }, read) in sources.into_iter().zip(reads) {
             let CutRead { frontier, folds: groups } = read;
-            scanned.supply(&stream, folds, groups)?;
+            found.push((Arc::clone(&stream), folds, groups));
             if pins.get(&stream.id).is_none_or(|(_, pins)| ends(pins) == frontier) {
                 continue;
             }
@@ -338,13 +303,8 @@ impl Context {
                 Ok::<_, SqlError>((stream, pins))
             });
         }
-        for (stream, moved) in try_join_all(moved).await? {
-            if let Some(scans) = scanned.streams.get(&stream.definition.name) {
-                repin(scans, &moved);
-            }
-            pins.insert(stream.id, (stream, moved));
-        }
-        Ok(())
+        pins.extend(try_join_all(moved).await?.into_iter().map(|moved| (moved.0.id, moved)));
+        Ok(found)
     }
 }
 
@@ -358,25 +318,6 @@ impl Scanned<'_> {
             }
         }
         sources
-    }
-
-    /// Returns the dataflows and their inputs, in the order of their locks.
-    fn locked(&self) -> Vec<Upstream> {
-        let mut all = self.inputs.clone();
-        for RowsTable { view, plan, .. } in self.dataflows.iter().filter(|it| !self.is_input(it)) {
-            all.push(Upstream { view: Arc::clone(view), plan: Arc::clone(plan) });
-        }
-        all.sort_by_key(|of| (of.plan.is_table, of.lock_order()));
-        all
-    }
-
-    fn is_input(&self, table: &RowsTable) -> bool {
-        self.inputs.iter().any(|input| input.view.id == table.view.id)
-    }
-
-    fn has_views(&self) -> bool {
-        self.dataflows.iter().any(|table| !table.plan.is_table)
-            || self.streams.values().any(|scans| !scans.views.is_empty())
     }
 
     fn has_dataflow_of(&self, stream: &Stream) -> bool {
@@ -416,30 +357,6 @@ fn repin(scans: &Scans<'_>, pins: &[PartitionPin]) {
     }
 }
 
-/// Gives a table its rows, and returns their position.
-fn supply<'a>(
-    table: &RowsTable,
-    held: &'a Stopped<ReadGuard>,
-    is_reread: bool,
-) -> Option<&'a Progress> {
-    let progress = match held {
-        Stopped::Copy(copy) => copy.progress.as_ref().inspect(|progress| {
-            let store = Arc::clone(&copy.store);
-            let indexes = table.plan.graph.indexes.iter();
-            let complete = indexes.map(|index| progress.is_complete(index)).collect();
-            table.supply(Source { store, rows: progress.rows, complete, is_reread });
-        }),
-        Stopped::Shards(leases, totals) => {
-            table.supply_shards(leases.leased.clone(), is_reread);
-            totals.as_deref()
-        }
-    }?;
-    if let Some(time) = &table.time {
-        *time.lock() = progress.time;
-    }
-    Some(progress)
-}
-
 /// Returns the scans of an optimized plan, and records in each group table how often it is scanned.
 fn scans<'a>(plan: &LogicalPlan, planning: &'a Planning) -> Result<Scanned<'a>, SqlError> {
     let (mut found, mut dataflows) = (Scanned::default(), BTreeMap::new());
@@ -458,10 +375,7 @@ fn scans<'a>(plan: &LogicalPlan, planning: &'a Planning) -> Result<Scanned<'a>, 
         } else if let Some(table) =
             planning.dataflows.iter().find(|it| Some(it.view.id) == dataflow)
         {
-            let id = table.view.id;
-            let is_table = table.plan.streams.iter().any(|it| ViewId::of_table(it.id) == id);
-            dataflows.insert((is_table, Reverse(table.plan.layers.depth), id), table.as_ref());
-            found.inputs.extend_from_slice(&table.plan.layers.below);
+            dataflows.insert(table.view.id, table.as_ref());
         } else if let Some(table) = provider.downcast_ref::<StreamTable>() {
             found
                 .streams
@@ -472,8 +386,6 @@ fn scans<'a>(plan: &LogicalPlan, planning: &'a Planning) -> Result<Scanned<'a>, 
         }
         Ok(TreeNodeRecursion::Continue)
     })?;
-    found.inputs.sort_by_key(Upstream::lock_order);
-    found.inputs.dedup_by_key(|input| input.view.id);
     Ok(Scanned { dataflows: dataflows.into_values().collect(), ..found })
 }
 

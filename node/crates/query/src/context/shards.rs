@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use alluvium_core::view::View;
 use alluvium_dataflow::request::ShardRequest;
+use alluvium_dataflow::snapshot_request::Need;
 use alluvium_sql::error::SqlError;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -18,6 +19,8 @@ pub(crate) trait ServeShards {
 
     fn build_shards<'a>(&'a self, view: &'a Arc<View>) -> BoxFuture<'a, Result<(), SqlError>>;
 
+    fn is_built_on_holders<'a>(&'a self, view: &'a Arc<View>, shard: u32) -> BoxFuture<'a, bool>;
+
     fn export_shard<'a>(
         &'a self,
         view: &'a Arc<View>,
@@ -26,6 +29,15 @@ pub(crate) trait ServeShards {
 }
 
 impl ServeShards for Context {
+    fn is_built_on_holders<'a>(&'a self, view: &'a Arc<View>, shard: u32) -> BoxFuture<'a, bool> {
+        async move {
+            let Ok(plan) = self.dataflow_of(view) else { return false };
+            let each = self.shards(view, &plan).probe(shard, Need::Built).await;
+            each.is_ok_and(|each| !each.is_empty() && !each.contains(&false))
+        }
+        .boxed()
+    }
+
     fn serve_shard(
         &self,
         request: ShardRequest,

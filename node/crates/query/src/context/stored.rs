@@ -10,12 +10,14 @@ use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::ChangeLog;
 use alluvium_dataflow::copies::blocking;
 use alluvium_dataflow::feed::Updates;
-use alluvium_dataflow::maintainer::ReadGuard;
 use alluvium_dataflow::maintainer::frontiers;
 use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_dataflow::reading::{Reading, SENT_RANGES_MAX};
 use alluvium_dataflow::relay;
 use alluvium_dataflow::routing::Key;
-use alluvium_dataflow::rows::{Batches, begin_ranges};
+use alluvium_dataflow::rows::Batches;
+use alluvium_dataflow::snapshot::Snapshot;
+use alluvium_dataflow::snapshot_request::Need;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Index, KeyRange, Output};
@@ -24,21 +26,18 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::cast;
 use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
-use futures::FutureExt;
-use futures::TryStreamExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use super::Context;
 use super::deletions;
+use super::forwarding::Reached;
 use crate::host::Freshness;
 use crate::host::Host;
 use crate::output::{self, BatchStream};
 use crate::scan::table::visible;
 use crate::views::compile::ReferencedView;
 use crate::views::dataflow::read::table::RowsTable;
-
-/// The most ranges in a request to another node. A lookup of more keys reads all rows.
-const SENT_RANGES_MAX: usize = 10_000;
 
 /// The rows of a table, or of the current generation of a dataflow.
 #[derive(Clone, Debug)]
@@ -223,54 +222,39 @@ impl ReadStored for Context {
                     relay::subscribe(&shards, self.dataflows()?, floor, &ranges, key).await?;
                 return Ok(Followed { snapshot, frontiers, updates });
             }
-            let locked = self.maintainer().lock(view, plan).await?;
-            let mut state =
-                self.maintainer().advance_beyond(view, plan, locked, &acknowledged).await?;
-            let (order, ranges) = ranges_with(plan, key, |order| {
-                let progress = state.progress.as_ref();
-                let is_complete = |index| progress.is_some_and(|known| known.is_complete(index));
-                plan.index(order).is_none_or(is_complete)
-            })?;
-            let store = Arc::clone(&state.store);
-            let (_, snapshot) = begin_ranges(Arc::clone(plan), store, order, ranges).await?;
-            let frontiers = state.progress.iter().flat_map(|it| it.frontiers.clone()).collect();
-            Ok(Followed {
-                snapshot,
-                frontiers,
-                updates: state.feed.subscribe_to(key, &self.dataflows()?.backlog),
-            })
+            // The writer of a change log outlasts the node that it follows, so it need not wait for
+            // this node's copy to be built.
+            let mut elsewhere = None;
+            if let Some(need) = self.need_elsewhere(&stored.rows, &acknowledged)?
+                && (need == Need::Any || stored.change_log().is_some())
+            {
+                let floor = frontiers(plan, &acknowledged);
+                elsewhere = Box::pin(self.shards(view, plan).follow(&floor, need, key)).await?;
+            }
+            let (reading, updates) = if let Some((rows, updates)) = elsewhere {
+                (Reading::remote(plan, rows), updates)
+            } else {
+                let (snapshot, updates) =
+                    self.maintainer().follow(view, plan, &acknowledged, key).await?;
+                (Reading::local(&self.maintainer(), plan, snapshot), updates)
+            };
+            let (order, ranges) = ranges_with(plan, key, |order| reading.has_order(order))?;
+            let snapshot = stream::iter(reading.begin(order, ranges).await?.1).flatten().boxed();
+            Ok(Followed { snapshot, frontiers: reading.progress.frontiers, updates })
         }
         .boxed()
     }
 }
 
 impl Context {
-    /// Returns the copy of some rows once it is as fresh as required, or fresher.
-    pub(crate) async fn hold(
+    /// Returns a snapshot of this node's copy that is as fresh as required, or fresher.
+    pub(crate) async fn local_snapshot(
         &self,
         rows: &RowsTable,
         freshness: &Freshness,
-    ) -> Result<ReadGuard, SqlError> {
+    ) -> Result<Snapshot, SqlError> {
         let pins = self.pin_sources(&rows.plan, freshness).await?;
-        self.maintainer().reach(&rows.view, &rows.plan, &pins).await
-    }
-
-    /// Like [`Context::hold`], but also waits until the index with this order is complete.
-    async fn hold_order(
-        &self,
-        rows: &RowsTable,
-        order: usize,
-        freshness: &Freshness,
-    ) -> Result<ReadGuard, SqlError> {
-        loop {
-            let held = self.hold(rows, freshness).await?;
-            let Some(index) = rows.plan.index(order) else { return Ok(held) };
-            if held.progress.as_ref().is_some_and(|progress| progress.is_complete(index)) {
-                return Ok(held);
-            }
-            drop(held);
-            Box::pin(self.maintainer().work_on_indexes(&rows.view)).await?;
-        }
+        self.maintainer().read(&rows.view, &rows.plan, &pins).await
     }
 
     /// Like [`Engine::lookup`], but returns the rows as they are stored.
@@ -286,13 +270,20 @@ impl Context {
             cast(values, output.schema().field(*column).data_type()).map(|it| canonical(&it))
         });
         let ranges = output.ranges_of(&keys.collect::<Result<Vec<_>, _>>()?)?;
-        if self.may_forward(rows)?
-            && let Some(found) =
-                Box::pin(self.find_elsewhere(rows, order, &ranges, limits, freshness)).await?
-        {
-            return Ok(found);
-        }
-        let held = self.hold_order(rows, order, freshness).await?;
+        let held = loop {
+            let pins = self.pin_sources(&rows.plan, freshness).await?;
+            let index = rows.plan.index(order);
+            match self.reach(rows, &pins).await? {
+                Reached::Here(held) if index.is_none_or(|it| held.progress.is_complete(it)) => {
+                    break held;
+                }
+                Reached::Here(_) => Box::pin(self.maintainer().work_on_indexes(&rows.view)).await?,
+                elsewhere => {
+                    let reading = Box::pin(self.read_reached(rows, elsewhere, &pins)).await?;
+                    return Box::pin(find_in(reading, &rows.plan, order, &ranges, limits)).await;
+                }
+            };
+        };
         let plan = Arc::clone(&rows.plan);
         blocking(move || {
             let rows =
@@ -302,38 +293,30 @@ impl Context {
                         other => SqlError::unavailable(other),
                     }
                 })?;
-            let progress = held.progress.clone().unwrap_or_default();
+            let progress = held.progress;
             Ok(Found { rows, frontiers: progress.frontiers, quarantined: progress.quarantined })
         })
         .await?
     }
+}
 
-    /// Looks rows up in shards or in another node's copy. Returns `None` if this node's must do.
-    async fn find_elsewhere(
-        &self,
-        table: &RowsTable,
-        order: usize,
-        ranges: &[KeyRange],
-        limits: (usize, usize),
-        freshness: &Freshness,
-    ) -> Result<Option<Found>, SqlError> {
-        let plan = &table.plan;
-        let pins = self.pin_sources(plan, freshness).await?;
-        let Some(shards) = self.reach_elsewhere(table, &pins).await? else { return Ok(None) };
-        let (leases, totals) = shards.hold_together(frontiers(plan, &pins)).await?;
-
-        // A lease has no access to indexes, so a lookup by one reads all rows.
-        let all = [plan.graph.output.all()];
-        let scanned =
-            if order == 0 && ranges.len() <= SENT_RANGES_MAX { ranges } else { all.as_slice() };
-        let each = leases.leased.begin(scanned).await?;
-        drop(leases);
-        let rows = match plan.index(order) {
-            None => first_in_order(&plan.graph.output, each, ranges, limits).await?,
-            Some(index) => first_by_index(index, each, ranges, limits).await?,
-        };
-        Ok(Some(Found { rows, frontiers: totals.frontiers, quarantined: totals.quarantined }))
-    }
+/// Looks rows up in shards or in another node's copy.
+async fn find_in(
+    reading: Reading,
+    plan: &DataflowPlan,
+    order: usize,
+    ranges: &[KeyRange],
+    limits: (usize, usize),
+) -> Result<Found, SqlError> {
+    let (scanned, each) = reading.begin(order, ranges.to_vec()).await?;
+    let frontiers = reading.progress.frontiers.clone();
+    let quarantined = reading.progress.quarantined;
+    drop(reading);
+    let rows = match plan.index(order).filter(|_| scanned != order) {
+        None => first_in_order(plan.order(order), each, ranges, limits).await?,
+        Some(index) => first_by_index(index, each, ranges, limits).await?,
+    };
+    Ok(Found { rows, frontiers, quarantined })
 }
 
 /// Returns the readable order that begins with the most columns of a key, and its ranges that have

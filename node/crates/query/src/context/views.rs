@@ -102,7 +102,7 @@ impl Context {
                 Arc::new(GroupsTable::new(host, view, maintained.clone(), freshness))
             });
             let rows =
-                compiled.dataflow.clone().map(|it| Arc::new(RowsTable::new(view.clone(), it)));
+                compiled.dataflow.clone().map(|it| Arc::new(RowsTable::named(view.clone(), it)));
             let stored = groups.clone().map(|table| table as Arc<dyn TableProvider>);
             let stored = stored.or_else(|| rows.clone().map(|table| table as _));
             let tables = expand::Tables { stream: &stream, plans: &plans, stored };

@@ -104,6 +104,11 @@ impl Engine {
         self.inner.build_shards(view).await
     }
 
+    /// Returns true if every holder of a shard has a copy that has caught up.
+    pub async fn is_built_on_holders(&self, view: &Arc<View>, shard: u32) -> bool {
+        self.inner.is_built_on_holders(view, shard).await
+    }
+
     /// Heals the views that an older release has bound to another column, and logs each. The folds
     /// in `unreadable` are those whose stored groups have other types than their query. Adds to
     /// `to_review` the generations whose query an operator should check, even if it fails.

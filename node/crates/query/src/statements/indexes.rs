@@ -90,6 +90,9 @@ async fn wait_for_indexes(context: &Context, table: &str) -> Option<String> {
     let dataflows = context.host.dataflows()?;
     let notice =
         format!("the index on \"{table}\" is built in the background; queries scan until then");
+    if !context.holds_whole(&view) {
+        return Some(notice);
+    }
     if view.id.companion().is_some() {
         let maintainer = context.maintainer();
         let built = tokio::time::timeout(COMPANION_WAIT_MAX, maintainer.catch_up(&view, 0));

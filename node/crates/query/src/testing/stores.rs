@@ -15,7 +15,12 @@ pub struct MemStores(Mutex<BTreeMap<(ViewId, u32, bool), Arc<MemStore>>>);
 
 /// The state of one copy.
 #[derive(Debug, Default)]
-pub struct MemStore(Mutex<Contents>);
+pub struct MemStore {
+    /// Shared with the snapshots of the store, whose reads count too.
+    contents: Arc<Mutex<Contents>>,
+    /// What a snapshot shows.
+    frozen: Option<Contents>,
+}
 
 /// Everything that a [`MemStore`] holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,15 +56,19 @@ impl StateStores for MemStores {
 impl MemStore {
     /// Locks the contents, so that a test can inspect or replace them.
     pub fn contents(&self) -> MutexGuard<'_, Contents> {
-        self.0.lock()
+        self.contents.lock()
+    }
+
+    fn entries(&self) -> Arc<BTreeMap<Vec<u8>, Vec<u8>>> {
+        Arc::clone(&self.frozen.as_ref().unwrap_or(&self.contents()).entries)
     }
 }
 
 impl Stored for MemStore {
     fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
-        let mut contents = self.contents();
-        contents.reads += keys.len() as u64;
-        Ok(keys.iter().map(|key| contents.entries.get(*key).cloned()).collect())
+        self.contents().reads += keys.len() as u64;
+        let entries = self.entries();
+        Ok(keys.iter().map(|key| entries.get(*key).cloned()).collect())
     }
 
     fn scan(
@@ -69,7 +78,7 @@ impl Stored for MemStore {
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
         self.contents().reads += 1;
-        let entries = Arc::clone(&self.contents().entries);
+        let entries = self.entries();
         let range = entries.range(start.to_vec()..);
         let mut range = range.take_while(|(key, _)| end.is_none_or(|end| key.as_slice() < end));
         let _ended_early = range.try_for_each(|(key, value)| {
@@ -85,7 +94,7 @@ impl Stored for MemStore {
         end: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
-        let entries = Arc::clone(&self.contents().entries);
+        let entries = self.entries();
         let end = end.map_or(Bound::Unbounded, Bound::Excluded);
         let range = entries.range::<[u8], _>((Bound::Unbounded, end)).rev();
         let mut range = range.take_while(|(key, _)| start <= key.as_slice());
@@ -99,7 +108,12 @@ impl Stored for MemStore {
 
 impl StateStore for MemStore {
     fn progress(&self) -> Result<Option<Vec<u8>>, StorageError> {
-        Ok(self.contents().progress.clone())
+        Ok(self.frozen.as_ref().unwrap_or(&self.contents()).progress.clone())
+    }
+
+    fn snapshot(&self) -> Arc<dyn StateStore> {
+        let frozen = Some(self.frozen.as_ref().unwrap_or(&self.contents()).clone());
+        Arc::new(MemStore { contents: Arc::clone(&self.contents), frozen })
     }
 
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {

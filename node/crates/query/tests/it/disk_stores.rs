@@ -101,6 +101,10 @@ impl StateStore for DiskStore {
         self.disk.progress()
     }
 
+    fn snapshot(&self) -> Arc<dyn StateStore> {
+        self.disk.snapshot()
+    }
+
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
         self.mirror.write(writes, progress)?;
         self.disk.write(writes, progress)

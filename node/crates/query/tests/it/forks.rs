@@ -1,42 +1,86 @@
-//! The forks of tables, which let writes go on while a statement waits for a view.
+//! A statement reads tables and views at one cut, and stops none of them while it waits for a fold.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_dataflow::copies::StateStore;
-use alluvium_dataflow::fork::Forks;
+use alluvium_dataflow::fork::Fork;
 use alluvium_query::testing::MemStore;
 use alluvium_views::dataflow::Writes;
-use futures::FutureExt;
+use tokio::sync::Semaphore;
 
 use crate::world::World;
 
-#[tokio::test]
-async fn a_table_is_written_while_a_reader_of_it_waits_for_a_fold() {
+const JOINT: &str = "SELECT (SELECT sum(balance) FROM accounts), (SELECT sum(balance) FROM owned),
+    (SELECT total FROM bank), n FROM pages";
+
+async fn bank() -> World {
     let world = World::new();
-    let script = "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT);
-        INSERT INTO accounts VALUES (1, 10), (2, 20);
+    let script = "CREATE TABLE accounts (id BIGINT PRIMARY KEY, owner BIGINT, balance BIGINT);
+        CREATE STREAM owners (owner BIGINT);
         CREATE STREAM visits (page TEXT);
         CREATE MATERIALIZED VIEW pages AS SELECT page, count(*) AS n FROM visits GROUP BY page;
+        CREATE MATERIALIZED VIEW owned AS SELECT id, balance FROM accounts JOIN owners USING (owner);
+        CREATE MATERIALIZED VIEW bank WITH (dataflow = true) AS
+            SELECT sum(balance) AS total FROM owned;
+        INSERT INTO accounts VALUES (1, 7, 10), (2, 7, 20);
+        INSERT INTO owners VALUES (7);
         INSERT INTO visits VALUES ('home')";
     world.script(script).await;
-    let joint = "SELECT id, balance, n FROM accounts, pages ORDER BY id";
+    world
+}
 
+/// Returns the result of a statement that waits for its fold while `meanwhile` runs.
+async fn read_around(world: &World, meanwhile: impl Future<Output = ()>) -> String {
     let barrier = world.host.pause_next_fold_read();
     let write = async {
         barrier.wait().await;
-        let script = "UPDATE accounts SET balance = balance + 1 WHERE balance > 0;
-            DELETE FROM accounts WHERE balance > 20;
-            INSERT INTO accounts SELECT id + 2, balance FROM accounts";
-        world.script(script).await;
-        assert_eq!(world.rows("SELECT * FROM accounts ORDER BY id").await, "1,11\n3,11\n");
+        meanwhile.await;
         barrier.wait().await;
     };
-    let both = Box::pin(futures::future::join(world.rows(joint), write));
-    let (read, ()) = tokio::time::timeout(Duration::from_secs(60), both).await.unwrap();
-    assert_eq!(read, "1,10,1\n2,20,1\n");
-    assert_eq!(world.rows(joint).await, "1,11,1\n3,11,1\n");
+    let both = Box::pin(futures::future::join(world.rows(JOINT), write));
+    tokio::time::timeout(Duration::from_secs(60), both).await.unwrap().0
+}
+
+#[tokio::test]
+async fn tables_and_views_go_on_while_a_reader_of_them_waits_for_a_fold() {
+    let world = bank().await;
+    let meanwhile = async {
+        let script = "UPDATE accounts SET balance = balance + 1 WHERE balance > 0;
+            DELETE FROM accounts WHERE balance > 20;
+            INSERT INTO accounts SELECT id + 2, owner, balance FROM accounts";
+        world.script(script).await;
+        assert_eq!(
+            world.rows("SELECT id, balance FROM accounts ORDER BY id").await,
+            "1,11\n3,11\n"
+        );
+        assert_eq!(world.rows("TABLE bank").await, "22\n");
+    };
+    assert_eq!(read_around(&world, Box::pin(meanwhile)).await, "30,30,30,1\n");
+    assert_eq!(world.rows(JOINT).await, "22,22,22,1\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_readers_and_writers_agree_even_if_forks_have_no_memory() {
+    for fork_bytes in [1 << 20, 0] {
+        let world = bank().await;
+        world.host.restart_dataflows_with(|dataflows| dataflows.with_fork_bytes(fork_bytes));
+        let write = async {
+            for _ in 0..60 {
+                world.script("UPDATE accounts SET balance = balance + 1 WHERE id = 1").await;
+                world.rows("TABLE bank").await;
+            }
+        };
+        let read = async {
+            for _ in 0..30 {
+                let query = "SELECT total - (SELECT sum(balance) FROM owned), n FROM bank, pages";
+                assert_eq!(world.rows(query).await, "0,1\n");
+            }
+        };
+        Box::pin(futures::future::join(write, read)).await;
+        assert_eq!(world.rows(JOINT).await, "90,90,90,1\n");
+    }
 }
 
 /// Returns writes to the keys 0 and 1. Each base-3 digit of `choice` skips, puts or deletes one.
@@ -56,13 +100,15 @@ fn writes(choice: u8, value: u8) -> Writes {
 fn reads(store: &dyn StateStore) -> Vec<Vec<Option<Vec<u8>>>> {
     let mut reads = vec![store.get(&[&[0], &[1]]).unwrap()];
     for (start, end, limit) in [(0, 2, 9), (0, 2, 1), (0, 1, 9), (1, 2, 9), (1, 0, 9)] {
-        let mut found = Vec::new();
-        let scanned = store.scan(&[start], Some(&[end]), &mut |key, value| {
-            found.push(Some([key, value].concat()));
-            if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-        });
-        scanned.unwrap();
-        reads.push(found);
+        for scan in [<dyn StateStore>::scan, <dyn StateStore>::scan_back] {
+            let mut found = Vec::new();
+            let scanned = scan(store, &[start], Some(&[end]), &mut |key, value| {
+                found.push(Some([key, value].concat()));
+                if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+            scanned.unwrap();
+            reads.push(found);
+        }
     }
     reads
 }
@@ -78,20 +124,22 @@ fn a_fork_reads_like_a_separate_store() {
 
         let base: Arc<dyn StateStore> = Arc::new(MemStore::default());
         base.write(&initial, &[]).unwrap();
-        let mut forks = Forks::default();
-        let fork = forks.add(Arc::clone(&base));
-        let store = fork.store();
-        forks.preserve(&earlier).unwrap();
+        let fork = Fork::new(base.snapshot(), Arc::new(Semaphore::new(1_000)));
         base.write(&earlier, &[]).unwrap();
-        store.write(&own, &[]).unwrap();
-        forks.preserve(&later).unwrap();
-        base.write(&later, &[]).unwrap();
-        assert_eq!(reads(&*store), reads(&separate), "case {case}");
-
-        // A scan that still has the store does not keep the fork open.
-        assert_eq!(forks.ended().now_or_never(), None);
-        drop(fork);
-        assert_eq!(forks.ended().now_or_never(), Some(()));
-        assert_eq!(forks.bytes(), 0);
+        fork.write(&own, &[]).unwrap();
+        let snapshot = fork.snapshot();
+        fork.write(&later, &[]).unwrap();
+        assert_eq!(reads(&*snapshot), reads(&separate), "case {case}");
     }
+}
+
+#[test]
+fn forks_share_one_budget_and_return_it() {
+    let budget = Arc::new(Semaphore::new(150));
+    let [first, second] =
+        [(); 2].map(|()| Fork::new(MemStore::default().snapshot(), Arc::clone(&budget)));
+    first.write(&writes(1, 0), &[]).unwrap();
+    second.write(&writes(1, 0), &[]).unwrap_err();
+    drop(first);
+    second.write(&writes(1, 0), &[]).unwrap();
 }

@@ -22,6 +22,7 @@ use alluvium_core::meta::access::Access;
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::runners::runner;
 use alluvium_core::meta::version::SPREAD_LINKS;
+use alluvium_core::meta::view_placement::ViewPlacement;
 use alluvium_core::meta::{Deletions, Revision, TierCatalog};
 use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
 use alluvium_core::replica::Sites;
@@ -70,6 +71,8 @@ pub struct ClusterSnapshot {
     pub tier: std::sync::Arc<TierCatalog>,
     /// The histories of dataflows, and the streams that they hold.
     pub holds: std::sync::Arc<Holds>,
+    /// The holders of the views without shards.
+    pub view_placement: ViewPlacement,
 }
 
 /// Shared cluster state. Changes are announced through [`Cluster::changes`].
@@ -134,6 +137,7 @@ impl ClusterSnapshot {
             foreign: meta.foreign().clone(),
             tier: meta.tier().clone(),
             holds: meta.holds().clone(),
+            view_placement: meta.view_placement(),
         }
     }
 }
@@ -300,10 +304,12 @@ impl Cluster {
         alive.filter(|node| !self.is_stopping(*node)).collect()
     }
 
-    /// Returns the nodes that maintain a shard of a view, best first. Every node maintains a view
-    /// without shards.
+    /// Returns the nodes that maintain a shard of a view, best first. If all nodes do, it returns
+    /// only this one.
     pub fn shard_holders(&self, view: &View, shard: u32) -> Vec<NodeId> {
-        let Some(sharding) = view.definition.options.sharding else { return vec![self.me()] };
+        let Some(sharding) = view.definition.options.sharding else {
+            return self.copy_holders(view.id);
+        };
         let (known, alive) = (self.known.load(), self.alive());
         let staying = known
             .members
@@ -311,6 +317,21 @@ impl Cluster {
             .filter(|it| matches!(it.state, MemberState::Active | MemberState::Draining));
         let members = Vec::from_iter(staying.map(|it| (it.node, alive.contains(&it.node))));
         sharding.holders(view.id, shard, &members)
+    }
+
+    /// Returns the live holders of a view without shards: this node, and then the nearest.
+    fn copy_holders(&self, view: ViewId) -> Vec<NodeId> {
+        let known = self.known.load();
+        let Some(placed) = known.view_placement.holders(view) else { return vec![self.me] };
+        let mut nodes = placed.to_vec();
+        // Readers that are equally near begin at different holders.
+        nodes.rotate_left((self.me.0 % placed.len() as u64) as usize);
+        nodes.retain(|node| *node == self.me || known.members[node].alive);
+        let locality = |node: &NodeId| known.members.get(node).map(|member| &member.locality);
+        nodes.sort_by_cached_key(|node| {
+            (*node != self.me, self.is_stopping(*node), locality(node) != locality(&self.me))
+        });
+        nodes
     }
 
     /// Returns the node that runs a source or sink, unless that is paused.

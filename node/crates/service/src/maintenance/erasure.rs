@@ -116,7 +116,7 @@ impl Erasure {
                 self.partitions.entry(group).or_default().has_left_databases = true;
             }
         }
-        Ok(())
+        node.store.erase_postponed()
     }
 }
 

@@ -4,6 +4,7 @@
 //! The first node whose copy has caught up makes a new generation the current one. Other
 //! nodes then read that copy until their own has caught up. The catalog lets an heir wait for all.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +34,8 @@ const URGENT_INTERVAL: Duration = Duration::from_millis(2);
 /// The interval at which a view with `now()` follows the clock.
 const TIME_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The interval at which partitions that only other nodes hold are polled.
+/// The interval at which partitions that only other nodes hold are polled. A copy with subscribers
+/// also watches their ends.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The interval at which a copy deletes what its readers have had, or asks a table to lend.
@@ -67,6 +69,8 @@ pub(super) struct CopyUpkeep {
     shard: u32,
     /// True if the copy had subscribers when it was last found unlocked.
     has_subscribers: bool,
+    /// The ends of the partitions without a replica here, while the copy has subscribers.
+    remote_ends: Vec<watch::Receiver<Range<Offset>>>,
     /// Runs since the task began, and the time by it at which the next trim is due.
     age: Stopwatch,
     trim_at: Duration,
@@ -97,6 +101,7 @@ impl CopyUpkeep {
             dataflows,
             shard,
             has_subscribers: false,
+            remote_ends: Vec::new(),
             age: Stopwatch::start(),
             trim_at: FIRST_TRIM,
         }
@@ -139,7 +144,13 @@ impl CopyUpkeep {
             tokio::select! {
                 () = self.node.stopping.cancelled() => {}
                 _ = assignments.changed() => {}
-                () = any_changed(&mut ends) => {}
+                _ = any_changed(&mut ends) => {}
+                is_open = any_changed(&mut self.remote_ends) => {
+                    // An owner that does not respond must not be asked in a tight loop.
+                    if !is_open {
+                        tokio::time::sleep(BATCH_INTERVAL).await;
+                    }
+                }
                 () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
             }
         }
@@ -158,7 +169,30 @@ impl CopyUpkeep {
         ends.collect()
     }
 
+    /// Watches the remote partitions of a copy with subscribers. Returns true if one has new events.
+    fn watch_remote(&mut self, view: &View, status: &CopyStatus) -> bool {
+        let found = self.dataflows.has_subscribers(view.id, self.shard);
+        self.has_subscribers = found.unwrap_or(self.has_subscribers);
+        if !self.has_subscribers {
+            return false;
+        }
+        let progress = &status.progress;
+        let streams = self.node.streams.all();
+        let mut has_events = false;
+        for served in streams.values().filter(|it| progress.frontiers.contains_key(&it.stream.id)) {
+            for partition in served.partitions.iter().filter(|partition| !partition.is_here()) {
+                let ends = self.node.remote_ends.watch(partition);
+                has_events |= progress.next(served.stream.id, partition.number) < ends.borrow().end;
+                self.remote_ends.push(ends);
+            }
+        }
+        has_events
+    }
+
     fn due(&mut self, assignment: &Assignment, status: &CopyStatus, last: &Attempt) -> Due {
+        // The former receivers keep their pollers running until the new ones exist.
+        let _former = std::mem::take(&mut self.remote_ends);
+
         // A change of the definition may have added an index, or removed the cause of a failure.
         if last.view != assignment.view || last.inputs != assignment.inputs {
             return Due::After(Duration::ZERO);
@@ -181,7 +215,8 @@ impl CopyUpkeep {
 
         // The lag includes the deferred work that a cancelled statement can leave behind.
         let lag = Lag::of(&self.node.streams, status, self.node.cluster.clock().physical());
-        if lag.events != 0 || self.dataflows.has_unread(status) {
+        let has_remote_events = lag.has_remote && self.watch_remote(&assignment.view, status);
+        if has_remote_events || lag.events != 0 || self.dataflows.has_unread(status) {
             let found = self.dataflows.has_subscribers(assignment.view.id, self.shard);
             self.has_subscribers = found.unwrap_or(self.has_subscribers);
             let rest = (COMPANION_REST * last.took).min(COMPANION_REST_MAX);
@@ -248,11 +283,11 @@ impl CopyUpkeep {
     }
 }
 
-/// Completes when one of the ends moves, or its replica is gone.
-async fn any_changed(ends: &mut [watch::Receiver<Offset>]) {
+/// Completes when one of the ends moves, or with false when its replica is gone.
+async fn any_changed<T>(ends: &mut [watch::Receiver<T>]) -> bool {
     if ends.is_empty() {
         return std::future::pending().await;
     }
     let changes = Vec::from_iter(ends.iter_mut().map(|end| Box::pin(end.changed())));
-    drop(select_all(changes).await);
+    select_all(changes).await.0.is_ok()
 }

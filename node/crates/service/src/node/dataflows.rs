@@ -7,14 +7,17 @@ use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::ViewId;
+use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::holds::Inputs;
 use alluvium_core::view::View;
 use alluvium_dataflow::copies::Dataflows;
+use futures::future::join_all;
 use tokio::sync::watch;
 
 use super::Node;
 use super::companions::Companions;
 use super::copy_upkeep::{Assignment, CopyUpkeep};
+use crate::view::dataflow_store::{place_of, stored_progress};
 
 /// The pause after a pass over the catalog. The changes during one pause share a pass.
 const PASS_PAUSE: Duration = Duration::from_millis(50);
@@ -26,6 +29,9 @@ const PASS_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// The time for which a node keeps a shard that has moved away, in case it moves back.
 const LEFT_SHARD_KEPT: Duration = Duration::from_secs(60);
+
+/// The longest wait for the holders of such a shard to say that they have built it.
+const PROBE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The longest time for which a node keeps a replaced view, so that its readers get the difference.
 const REPLACED_KEPT: Duration = Duration::from_secs(300);
@@ -127,17 +133,7 @@ impl Supervisor {
         self.tasks.retain(|(view, _), _| views.contains_key(view));
         self.left.retain(|(view, _), _| views.contains_key(view));
 
-        // A former process may have left the state of a shard that has no copy in this one. A shard
-        // stays while reads need it, and if it cannot be built again until its holders have it.
-        let histories = Arc::clone(&self.node.cluster.known().holds);
-        let me = self.node.cluster.me();
-        let expired = self.left.extract_if(.., |&(view, shard), since| {
-            LEFT_SHARD_KEPT <= since.elapsed()
-                && !self.dataflows.was_read_within(view, shard, LEFT_SHARD_KEPT)
-                && histories.can_spare(view, me)
-                && !views.values().any(|(heir, _)| inherits(&self.node, heir, view, shard))
-        });
-        let mut gone = Vec::from_iter(expired.map(|(id, _)| id));
+        let mut gone = self.expired(&views).await;
         let is_dropped = |(view, _): &CopyId| !views.contains_key(view) && !tables.contains(view);
         let mut replaced = std::mem::take(&mut self.replaced);
         for (view, shard) in copies.into_iter().filter(is_dropped) {
@@ -149,22 +145,63 @@ impl Supervisor {
             }
         }
         for (view, shard) in gone {
-            if let Err(error) = self.dataflows.remove(view, shard).await {
+            // State that has moved away may have missed an erasure.
+            let has_moved = views.contains_key(&view)
+                && stored_progress(&self.node.store, place_of(view, shard, false)).is_some();
+            let removed = self.dataflows.remove(view, shard).await;
+            self.dataflows.moved_away.lock().extend(has_moved.then_some(view));
+            if let Err(error) = removed {
                 tracing::warn!(%view, %error, "failed to remove the state of a view");
                 self.node.pause(PASS_INTERVAL_MAX).await;
             }
         }
     }
 
+    /// Returns the copies that have moved to other nodes and can go, and ends their tasks.
+    async fn expired(&mut self, views: &BTreeMap<ViewId, (Arc<View>, bool)>) -> Vec<CopyId> {
+        // A former process may have left the state of a shard that has no copy in this one. A shard
+        // stays while reads or other views need it, and if it cannot be built again until its
+        // holders have it.
+        let Supervisor { node, dataflows, .. } = self;
+        let histories = Arc::clone(&node.cluster.known().holds);
+        let due = Vec::from_iter(self.left.extract_if(.., |&(view, shard), since| {
+            LEFT_SHARD_KEPT <= since.elapsed()
+                && !dataflows.was_read_within(view, shard, LEFT_SHARD_KEPT)
+                && dataflows.first_needed(view).is_none()
+                && histories.can_spare(view, node.cluster.me())
+                && !views.values().any(|(heir, _)| inherits(node, heir, view, shard))
+        }));
+
+        // A copy that is still current also stays until its holders can serve in its place.
+        let engine = &node.statements.engine(&Caller::Unrestricted);
+        let mut checks = Vec::new();
+        for (id @ (view, shard), _) in due {
+            let is_current = self.tasks.contains_key(&id);
+            checks.push(async move {
+                let probe = engine.is_built_on_holders(&views[&view].0, shard);
+                (!is_current || tokio::time::timeout(PROBE_WAIT_MAX, probe).await == Ok(true))
+                    .then_some(id)
+            });
+        }
+        let expired = Vec::from_iter(join_all(checks).await.into_iter().flatten());
+        self.tasks.retain(|id, _| !expired.contains(id));
+        expired
+    }
+
     /// Starts, wakes or ends the task of a shard.
     fn assign(&mut self, assignment: Assignment, shard: u32) {
         let id = (assignment.view.id, shard);
-        if !holds(&self.node, &assignment.view, shard) {
+        if holds(&self.node, &assignment.view, shard) {
+            self.left.remove(&id);
+        } else {
+            // A whole copy stays current until it goes, because it may have subscribers and readers.
             self.left.entry(id).or_insert_with(Stopwatch::start);
-            self.tasks.remove(&id);
-            return;
+            let is_whole = assignment.view.definition.options.sharding.is_none();
+            if !(is_whole && assignment.is_switched && self.dataflows.is_built(id.0, shard)) {
+                self.tasks.remove(&id);
+                return;
+            }
         }
-        self.left.remove(&id);
 
         // Even an unchanged assignment wakes the task, because its partitions may have moved. A
         // task that has panicked is replaced.

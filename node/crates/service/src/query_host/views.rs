@@ -8,7 +8,7 @@ use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::{KEEPS_HISTORY, MetaCommand};
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
-use alluvium_core::view::{Companion, View, ViewDefinition};
+use alluvium_core::view::{Companion, View, ViewDefinition, ViewEntry};
 use alluvium_dataflow::copies::{CopyStatus, Dataflows};
 use alluvium_dataflow::host::FoldState;
 use alluvium_query::host::{
@@ -289,7 +289,11 @@ impl NodeHost {
     fn dataflow_rows(&self, served: &ServedView, dataflows: &Dataflows) -> Vec<ViewRow> {
         let mut copies = dataflows.statuses(served.view.id);
         if copies.is_empty() {
-            let is_built = served.view.definition.options.sharding.is_some();
+            let view = &served.view;
+            let is_switched = |entry: &ViewEntry| entry.built && entry.current.id == view.id;
+            let is_built = view.definition.options.sharding.is_some()
+                || !self.cluster.shard_holders(view, 0).contains(&self.cluster.me())
+                    && self.views.catalog().get(&view.definition.name).is_some_and(is_switched);
             copies.push((0, CopyStatus { is_built, ..CopyStatus::default() }));
         }
         let row_of = |(shard, copy)| self.dataflow_row(unfolded_row(served), shard, copy);

@@ -21,7 +21,8 @@ pub struct DataflowStores(pub Arc<Store>);
 struct DataflowStore {
     states: ViewStates,
     place: ViewPartitionId,
-    is_damaged: AtomicBool,
+    /// Shared with the snapshots of the store.
+    is_damaged: Arc<AtomicBool>,
 }
 
 /// Returns where the copy of a shard is stored, or with `scratch` that of its audits.
@@ -40,7 +41,7 @@ pub fn stored_progress(store: &Store, place: ViewPartitionId) -> Option<Progress
 impl StateStores for DataflowStores {
     fn open(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<dyn StateStore> {
         let place = place_of(view, shard, scratch);
-        Arc::new(DataflowStore { states: self.0.views(), place, is_damaged: false.into() })
+        Arc::new(DataflowStore { states: self.0.views(), place, is_damaged: Arc::default() })
     }
 }
 
@@ -88,6 +89,15 @@ impl Stored for DataflowStore {
 impl StateStore for DataflowStore {
     fn progress(&self) -> Result<Option<Vec<u8>>, StorageError> {
         self.states.row(self.place).map_err(|error| self.failed(&error))
+    }
+
+    fn snapshot(&self) -> Arc<dyn StateStore> {
+        let states = self.states.snapshot(self.place);
+        Arc::new(DataflowStore {
+            states,
+            place: self.place,
+            is_damaged: Arc::clone(&self.is_damaged),
+        })
     }
 
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {

@@ -259,16 +259,28 @@ impl Databases {
     }
 
     pub(crate) fn get_state(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        self.state.get(key).map_err(self.failed(Database::State, "read the state database"))
+        self.get_state_with(key, &ReadOptions::default())
+    }
+
+    pub(crate) fn get_state_with(
+        &self,
+        key: &[u8],
+        options: &ReadOptions,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        self.state
+            .get_opt(key, options)
+            .map_err(self.failed(Database::State, "read the state database"))
+    }
+
+    pub(crate) fn state_snapshot(&self) -> rocksdb::Snapshot<'_> {
+        self.state.snapshot()
     }
 
     /// Reads a key from flushed data only, returning the value that would survive a crash.
     pub(crate) fn get_durable_state(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
-        self.state
-            .get_opt(key, &options)
-            .map_err(self.failed(Database::State, "read the state database"))
+        self.get_state_with(key, &options)
     }
 
     /// Reads several keys from the state database in one batch, which is faster than separate
@@ -276,9 +288,10 @@ impl Databases {
     pub(crate) fn get_states(
         &self,
         keys: &[Vec<u8>],
+        options: &ReadOptions,
     ) -> Vec<Result<Option<DBPinnableSlice<'_>>, rocksdb::Error>> {
         let family = self.state.cf_handle(STATE).expect("the column family was opened");
-        let found = self.state.batched_multi_get_cf(family, keys, keys.is_sorted());
+        let found = self.state.batched_multi_get_cf_opt(family, keys, keys.is_sorted(), options);
         found
             .iter()
             .filter_map(|it| it.as_ref().err())
@@ -288,7 +301,17 @@ impl Databases {
 
     /// Scans `[first, after)` in the state database.
     pub(crate) fn state_rows(&self, first: &[u8], after: &[u8]) -> Rows<'_> {
-        self.rows(Database::State, self.state.raw_iterator_opt(range(first, after)))
+        self.state_rows_with(first, after, ReadOptions::default())
+    }
+
+    pub(crate) fn state_rows_with(
+        &self,
+        first: &[u8],
+        after: &[u8],
+        mut options: ReadOptions,
+    ) -> Rows<'_> {
+        options.set_iterate_range(first..after);
+        self.rows(Database::State, self.state.raw_iterator_opt(options))
     }
 
     /// Like [`Databases::state_rows`], but does not fill the block cache, so that a large scan does
@@ -301,10 +324,14 @@ impl Databases {
 
     /// Like [`Databases::state_rows`], but a step fails instead of passing a long run of deleted or
     /// overwritten entries. A seek clears the failure.
-    pub(crate) fn live_state_rows(&self, first: &[u8], after: &[u8]) -> Rows<'_> {
-        let mut options = range(first, after);
+    pub(crate) fn live_state_rows(
+        &self,
+        first: &[u8],
+        after: &[u8],
+        mut options: ReadOptions,
+    ) -> Rows<'_> {
         options.set_max_skippable_internal_keys(DEAD_RUN_MAX);
-        self.rows(Database::State, self.state.raw_iterator_opt(options))
+        self.state_rows_with(first, after, options)
     }
 
     /// Writes to the state database. The write is durable after [`Databases::flush_state`].

@@ -287,8 +287,17 @@ impl Store {
             }
             first = next.saturating_add(1);
         }
+        self.shared.views.snapshots.await_or_postpone(&ranges);
         self.shared.databases.erase_state(&ranges)?;
         self.shared.databases.erase_truncated()
+    }
+
+    /// Erases what [`Store::erase_deleted`] had to leave for snapshots that have closed since.
+    ///
+    /// # Errors
+    /// If the state database cannot be written.
+    pub fn erase_postponed(&self) -> Result<(), StoreError> {
+        self.shared.views.snapshots.erase_due(|ranges| self.shared.databases.erase_state(ranges))
     }
 
     /// Returns the bytes that the log takes, including truncated entries that are still on disk.

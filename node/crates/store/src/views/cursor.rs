@@ -23,7 +23,7 @@ impl ViewStates {
     #[must_use]
     pub fn cursor(&self, id: ViewPartitionId, end: Option<&[u8]>) -> GroupCursor<'_> {
         let (first, after) = key_range(view_group::TAG, id, &[], end);
-        let rows = self.shared.databases.state_rows(&first, &after);
+        let rows = self.shared.databases.state_rows_with(&first, &after, self.read_options());
         GroupCursor { id, rows, is_positioned: false }
     }
 }

@@ -36,7 +36,7 @@ impl ViewStates {
         }
         let end = [groups[groups.len() - 1], &[0]].concat();
         let (first, after) = key_range(view_group::TAG, id, groups[0], Some(&end));
-        let mut rows = self.shared.databases.live_state_rows(&first, &after);
+        let mut rows = self.shared.databases.live_state_rows(&first, &after, self.read_options());
         let (mut values, mut lookups) = (Vec::with_capacity(groups.len()), LOOKUPS_MIN);
         while values.len() < groups.len() {
             let before = values.len();

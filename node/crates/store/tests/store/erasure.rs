@@ -42,16 +42,44 @@ fn the_first_key_of_a_file_leaves_the_manifest_too() {
     views.write(place(1), checkpoint).unwrap();
     views.remove(ViewId(2)).unwrap();
     store.erase_deleted(&[ViewId(1)]).unwrap();
+    await_erased(dir.path());
+    assert!(!files_with(dir.path(), KEPT).is_empty());
+}
 
-    // Other threads unlink the files.
+/// Waits for the threads that unlink the files.
+fn await_erased(dir: &Path) {
     let begun = Instant::now();
     loop {
-        let left = [DELETED, OF_REMOVED_VIEW].map(|text| files_with(dir.path(), text)).concat();
+        let left = [DELETED, OF_REMOVED_VIEW].map(|text| files_with(dir, text)).concat();
         if left.is_empty() {
-            break;
+            return;
         }
         assert!(begun.elapsed() < Duration::from_secs(20), "still in {left:?}");
         std::thread::yield_now();
     }
-    assert!(!files_with(dir.path(), KEPT).is_empty());
+}
+
+#[test]
+fn a_snapshot_keeps_a_removed_view_whole_and_its_end_completes_the_erasure() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(dir.path(), options()).unwrap();
+    let views = store.views();
+    let place = ViewPartitionId { view: ViewId(1), partition: PartitionNumber(0) };
+    let puts = [(OF_REMOVED_VIEW.into(), b"value".to_vec())];
+    views
+        .write(place, ViewCheckpoint { row: b"row", puts: &puts, ..ViewCheckpoint::default() })
+        .unwrap();
+    store.erase_deleted(&[place.view]).unwrap();
+
+    let snapshot = views.snapshot(place);
+    views.remove(place.view).unwrap();
+    store.erase_deleted(&[]).unwrap();
+    store.erase_postponed().unwrap();
+    assert_eq!(views.row(place).unwrap(), None);
+    assert_eq!(snapshot.row(place).unwrap(), Some(b"row".to_vec()));
+    assert_eq!(snapshot.get(place, &[&puts[0].0]).unwrap(), [Some(b"value".to_vec())]);
+
+    drop(snapshot);
+    store.erase_postponed().unwrap();
+    await_erased(dir.path());
 }

@@ -77,13 +77,11 @@ async fn compact_owned(
 
     // Begin two reads of the same state: one counts the rows, and the other copies them.
     let rows = context.rows_table(table)?;
-    let held = context.hold(&rows, &Freshness::Linearizable).await?;
-    let begin = || begin_all(Arc::clone(&rows.plan), Arc::clone(&held.store));
+    let held = context.local_snapshot(&rows, &Freshness::Linearizable).await?;
+    let begin = || begin_all(Arc::clone(&rows.plan), held.store.clone());
     let counted = begin().await;
     let copied = begin().await;
-    let progress = held.progress.as_ref();
-    let frontier =
-        progress.map(|progress| progress.frontiers[&table.id].clone()).unwrap_or_default();
+    let frontier = held.progress.frontiers[&table.id].clone();
     drop(held);
 
     // Trim each log to its last snapshot that is older than the history. A log with a younger

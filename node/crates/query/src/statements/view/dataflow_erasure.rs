@@ -251,7 +251,7 @@ async fn catch_up(
     view: &View,
     plan: &Arc<DataflowPlan>,
 ) -> Result<(), SqlError> {
-    if plan.shards().is_none() {
+    if context.holds_whole(view) {
         return context.maintainer().catch_up(view, 0).await;
     }
     let pins = context.pin_sources(plan, &Freshness::Linearizable).await?;

@@ -11,7 +11,6 @@ use alluvium_core::meta::holds::{Holds, Inputs, Positions};
 use alluvium_core::meta::{DataflowHeir, StorePlan};
 use alluvium_core::time::Time;
 use alluvium_core::view::{StoredPlan, View, ViewDefinition, ViewOptions};
-use alluvium_dataflow::maintainer::frontiers;
 use alluvium_dataflow::pins::PartitionPin;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::ranges::Pins;
@@ -22,6 +21,7 @@ use alluvium_views::dataflow::Progress;
 use super::measures::late_text;
 use crate::context::Context;
 use crate::host::Freshness;
+use crate::views::dataflow::read::table::RowsTable;
 use crate::views::dataflow::stored::{HeirPlan, Predecessor};
 use crate::views::{CompiledView, ExplainRow};
 
@@ -141,17 +141,10 @@ async fn watermarks(
     if !plan.graph.has_horizon() {
         return Ok(Progress::default());
     }
-    let mut each = if plan.shards().is_some() {
-        let shards = context.shards(&Arc::new(view.clone()), plan);
-        let floor = frontiers(plan, pins);
-        shards.reach(&floor).await?;
-        shards.hold(&floor).await?.progress
-    } else {
-        Vec::from_iter(context.maintainer().reach(view, plan, pins).await?.progress.clone())
-    };
-
     // Each shard reads all events, so the marks of one hold for all.
-    let quarantined = each.iter().map(|shard| shard.quarantined).sum();
-    let Progress { frontiers, marks, .. } = each.pop().unwrap_or_default();
+    let rows = RowsTable::new(Arc::new(view.clone()), Arc::clone(plan));
+    let reading =
+        context.read_reached(&rows, Box::pin(context.reach(&rows, pins)).await?, pins).await?;
+    let Progress { frontiers, marks, quarantined, .. } = reading.progress;
     Ok(Progress { quarantined, frontiers, marks, ..Progress::default() })
 }

@@ -211,7 +211,7 @@ async fn differs(
     // Only a second copy tells a dataflow's stale state from a faulty operator.
     let name = &view.definition.name;
     let audit = match context.compiled_view(name)?.dataflow.clone() {
-        Some(plan) if plan.shards().is_none() => context.audit_copy(view, &plan).boxed().await?,
+        Some(plan) if context.holds_whole(view) => context.audit_copy(view, &plan).boxed().await?,
         Some(plan) => {
             dataflow_audit::audit_shards(context, &Arc::new(view.clone()), &plan).boxed().await?
         }

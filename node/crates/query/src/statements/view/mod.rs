@@ -18,6 +18,8 @@ mod readers;
 pub(crate) mod stored_plans;
 pub(crate) mod upgrade;
 
+use std::sync::Arc;
+
 use alluvium_core::ids::ViewId;
 use alluvium_core::index::IndexColumn;
 use alluvium_core::view::{Dialect, OnError, View, ViewCatalog, ViewDefinition};
@@ -76,7 +78,8 @@ pub(crate) async fn run_view_statement(
                     rows.append(&mut stored);
                 }
             }
-            Ok(QueryResult::of(explain(&rows)?, CommandTag::ExplainView))
+            let notices = Vec::from_iter(holders_notice(context, &name));
+            Ok(QueryResult { notices, ..QueryResult::of(explain(&rows)?, CommandTag::ExplainView) })
         }
         ViewStatement::Audit { name } => {
             context.check_owned(&name)?;
@@ -305,6 +308,22 @@ async fn change(
         notices.extend(Box::pin(stored_plans::store_new(context, name)).await);
     }
     Ok(QueryResult { notices, ..QueryResult::done(tag) })
+}
+
+/// Names the nodes that store the rows of a view without shards, unless this is one of them.
+fn holders_notice(context: &Context, name: &str) -> Option<String> {
+    let view = Arc::clone(&context.host.views().get(name)?.current);
+    let options = &view.definition.options;
+    if options.sharding.is_some() || !(options.dataflow || options.needs_rows()) {
+        return None;
+    }
+    let holders = context.host.shard_holders(&view, 0).into_iter();
+    let holders: Vec<String> =
+        holders.map(|node| Some(node?.to_string())).collect::<Option<_>>()?;
+    Some(format!(
+        "the rows of view \"{name}\" are on {}; ask there for the size of its state",
+        holders.join(", ")
+    ))
 }
 
 /// Appends the size of its state to each operator of a dataflow that has some.

@@ -3,11 +3,14 @@
 //! `CREATE` and `REBUILD` do so before they return. Each node also looks for generations that lack
 //! a plan: those of older releases, and those whose inputs have changed under their plan.
 
+use std::sync::Arc;
+
 use alluvium_core::meta::StorePlan;
 use alluvium_core::meta::holds::Inputs;
 use alluvium_core::meta::version::STORED_PLANS;
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{StoredPlan, View, ViewCatalog};
+use alluvium_dataflow::snapshot_request::Need;
 use alluvium_sql::error::SqlError;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -86,6 +89,10 @@ async fn store(
     for shard in 0..plan.shards().unwrap_or(1) {
         let plan = plan.of_shard(shard)?;
         is_safe = is_safe || context.maintainer().stored_progress(view, &plan).await?.is_some();
+    }
+    if !is_safe && !context.holds_whole(view) {
+        let holders = context.shards(&Arc::new(View::clone(view)), plan);
+        is_safe = holders.probe(0, Need::Built).await?.contains(&true);
     }
     if !is_safe {
         return Err(SqlError::unavailable(format!("this node has no state of view \"{name}\"")));

@@ -35,9 +35,10 @@ pub(crate) async fn audit_dataflow(
     view: &Arc<View>,
     plan: &Arc<DataflowPlan>,
 ) -> Result<QueryResult, SqlError> {
-    let mut result = match plan.shards() {
-        None => context.audit_copy(view, plan).await?,
-        Some(_) => audit_shards(context, view, plan).await?,
+    let mut result = if context.holds_whole(view) {
+        context.audit_copy(view, plan).await?
+    } else {
+        audit_shards(context, view, plan).await?
     };
     let copies: Vec<RecordBatch> = result.batches.try_collect().await?;
     let mut copies = concat_batches(&result.schema, &copies)?;
@@ -73,7 +74,7 @@ fn omission(
         return Ok(Some("it shows rows only once they are final, or until its retention is over"));
     }
     // This node may have none of the shards, which count the expired events.
-    if plan.graph.has_horizon() && plan.shards().is_some() {
+    if plan.graph.has_horizon() && !context.holds_whole(view) {
         return Ok(Some("late events may have expired"));
     }
     let copies = context.dataflows()?.statuses(view.id);

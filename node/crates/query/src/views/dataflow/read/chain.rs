@@ -15,7 +15,7 @@ use super::table::RowsTable;
 use crate::barrier;
 use crate::views::dataflow::column_of;
 
-/// A scan of this node's copy of a result, and the filters and projections above it.
+/// A scan of a whole copy of a result, and the filters and projections above it.
 pub(super) struct Chain {
     pub table: RowsTable,
     /// For each column of the top node, the column of the result that it shows.
@@ -31,7 +31,7 @@ impl Chain {
                 let provider = source_as_provider(&scan.source).ok()?;
                 let table = provider
                     .downcast_ref::<RowsTable>()
-                    .filter(|it| it.chosen.is_none() && it.source().is_ok())?;
+                    .filter(|it| it.chosen.is_none() && it.entries().is_ok())?;
                 let all = || (0..scan.projected_schema.fields().len()).collect();
                 let columns = scan.projection.clone().unwrap_or_else(all).into_iter().map(Some);
                 Some(Chain { table: table.clone(), columns: columns.collect(), terms: Vec::new() })

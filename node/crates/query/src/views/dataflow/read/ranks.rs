@@ -52,7 +52,7 @@ pub(super) fn rewrite(above: &Filter) -> Result<Option<LogicalPlan>, SqlError> {
     let Some((function, shown)) = function_of(function).zip(shown) else { return Ok(None) };
     let Some(ranked) = Ranked::find(&chain, function, &window.input)? else { return Ok(None) };
     let Some((order, ranges)) = ranked.candidates(&chain, above)? else { return Ok(None) };
-    let store = &*chain.table.source()?.store;
+    let store = &*chain.table.entries()?;
     let rows =
         match chain.table.plan.order(order).collect(store, &ranges, (ROWS_MAX + 1, BYTES_MAX)) {
             Ok(rows) if rows.num_rows() <= ROWS_MAX => rows,
@@ -107,7 +107,7 @@ impl<'a> Ranked<'a> {
     ) -> Result<Option<(usize, Vec<KeyRange>)>, SqlError> {
         let Access { order, ranges, fixed, .. } = &self.partitions;
         if let Some(ranks) = wanted_ranks(above).filter(|_| *fixed == self.ranking.partition) {
-            let store = &*chain.table.source()?.store;
+            let store = &*chain.table.entries()?;
             let range = self.index.with_ranks(store, &ranges[0], self.ranking, ranks);
             return Ok(Some((*order, vec![range.map_err(SqlError::unavailable)?])));
         }

@@ -1,7 +1,7 @@
 //! Answers parts of an optimized plan from indexes: first rows, pages, totals and ranks.
 //!
-//! The rewrite reads the copies, so they must be locked, and it blocks. A plan that fits no pattern
-//! stays as it is, and scans.
+//! The rewrite reads snapshots, and so blocks. A plan that fits no pattern stays as it is, and
+//! scans.
 
 use std::sync::Arc;
 
@@ -64,14 +64,14 @@ fn counts_rows(expr: &Expr) -> bool {
 }
 
 fn count(chain: &Chain) -> Result<Option<i64>, SqlError> {
-    let (plan, source) = (&chain.table.plan, chain.table.source()?);
+    let (plan, entries) = (&chain.table.plan, chain.table.entries()?);
     if chain.terms.is_empty() {
-        return Ok(Some(source.rows));
+        return Ok(Some(chain.table.reading()?.progress.rows));
     }
     for (order, index) in chain.table.indexes() {
         let access = Access::by(plan, order, &chain.terms)?;
         if access.is_exact {
-            let spans = access.ranges.iter().map(|range| index.positions(&*source.store, range));
+            let spans = access.ranges.iter().map(|range| index.positions(&*entries, range));
             let counts = spans.map(|span| span.map(|span| span.end - span.start));
             return counts.sum::<Result<i64, _>>().map(Some).map_err(SqlError::unavailable);
         }
@@ -112,9 +112,9 @@ fn in_order(sort: &Sort, skipped: usize) -> Result<Option<LogicalPlan>, SqlError
         };
         let range = match i64::try_from(skipped).unwrap_or(i64::MAX) {
             0 => range.clone(),
-            count => index
-                .skip(&*chain.table.source()?.store, range, count)
-                .map_err(SqlError::unavailable)?,
+            count => {
+                index.skip(&*chain.table.entries()?, range, count).map_err(SqlError::unavailable)?
+            }
         };
         let input = Arc::new(reading(&sort.input, chain.table.with(Chosen { order, range }))?);
         let expr = sort.expr.iter().map(|key| key.with_expr(without_merged_zeros(&key.expr)));

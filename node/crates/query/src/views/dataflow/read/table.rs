@@ -1,19 +1,17 @@
 //! The result of a dataflow as a table of one statement.
 //!
-//! A scan begins to read during physical planning, while the statement holds the copy's lock. The
-//! store then shows it the rows of that moment, however late they are fetched, and the dataflow
-//! goes on meanwhile. Rows are read in stored order and only as fast as they are consumed.
+//! A scan begins to read a snapshot during physical planning, and the dataflow goes on meanwhile.
+//! Rows are read in stored order and only as fast as they are consumed.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::view::View;
-use alluvium_dataflow::copies::StateStore;
 use alluvium_dataflow::plan::DataflowPlan;
-use alluvium_dataflow::rows::{Batches, Chosen, begin, begin_ranges};
-use alluvium_dataflow::shards::Leased;
+use alluvium_dataflow::reading::Reading;
+use alluvium_dataflow::rows::{Batches, Chosen};
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::Index;
+use alluvium_views::dataflow::{Index, Stored};
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
@@ -46,22 +44,19 @@ pub(crate) struct RowsTable {
     /// The rows to read. Without it, the filters of a scan decide.
     pub(super) chosen: Option<Chosen>,
     source: Arc<OnceLock<Source>>,
-    /// Takes the place of `source` for leased rows, with the value of [`Source::is_reread`].
-    shards: Arc<OnceLock<(Leased, bool)>>,
+    /// True for a companion whose rows the statement could also compute.
+    pub(crate) is_optional: bool,
     /// Receives the time of the copy, for a statement that needs it.
     pub(crate) time: Option<SharedTime>,
 }
 
 /// The copy that a statement reads.
 #[derive(Debug)]
-pub(crate) struct Source {
-    pub(crate) store: Arc<dyn StateStore>,
-    /// The number of rows in the result.
-    pub(crate) rows: i64,
-    /// For each index of the plan, true if it is complete in this copy.
-    pub(crate) complete: Vec<bool>,
+struct Source {
+    /// It ends with the planning, so that only the scans which have begun keep their snapshots.
+    reading: Weak<Reading>,
     /// True if the statement may execute a scan more than once, as a recursive query does.
-    pub(crate) is_reread: bool,
+    is_reread: bool,
 }
 
 /// A scan that has begun, and can be executed once.
@@ -79,9 +74,14 @@ impl RowsTable {
             shown,
             chosen: None,
             source: Arc::default(),
-            shards: Arc::default(),
+            is_optional: false,
             time: None,
         }
+    }
+
+    /// Returns the rows of a view that a query names.
+    pub(crate) fn named(view: Arc<View>, plan: Arc<DataflowPlan>) -> RowsTable {
+        RowsTable { is_optional: view.id.companion().is_some(), ..RowsTable::new(view, plan) }
     }
 
     /// Returns the rows of a table with or without their hidden columns.
@@ -95,27 +95,36 @@ impl RowsTable {
         RowsTable { chosen: Some(chosen), ..self.clone() }
     }
 
-    pub(super) fn source(&self) -> Result<&Source, SqlError> {
-        self.source.get().ok_or_else(|| SqlError::internal("a view was scanned unlocked"))
+    pub(super) fn reading(&self) -> Result<Arc<Reading>, SqlError> {
+        let reading = self.source.get().and_then(|source| source.reading.upgrade());
+        reading.ok_or_else(|| SqlError::internal("a view was scanned without a snapshot"))
+    }
+
+    /// Returns the stored entries, unless the rows can only be scanned.
+    pub(super) fn entries(&self) -> Result<Arc<dyn Stored>, SqlError> {
+        self.reading()?
+            .entries
+            .clone()
+            .ok_or_else(|| SqlError::internal("the view can only be scanned"))
     }
 
     /// Returns the indexes that the statement may read, each with the number of its order.
     pub(super) fn indexes(&self) -> Vec<(usize, &Index)> {
-        let Some(source) = self.source.get() else { return Vec::new() };
+        let Ok(reading) = self.reading() else { return Vec::new() };
         let all = (1_usize..).zip(&self.plan.graph.indexes);
-        all.filter(|(order, _)| source.complete[order - 1]).collect()
+        all.filter(|(order, _)| reading.has_order(*order)).collect()
     }
 
     /// Begins to read the rows that may pass some filters. Returns the number of their order, and
     /// the rows of each shard.
     async fn begin(&self, filters: &[Expr]) -> Result<(usize, Vec<Batches>), SqlError> {
-        let plan = Arc::clone(&self.plan);
-        if let Some(chosen) = self.chosen.clone() {
-            let store = Arc::clone(&self.source()?.store);
-            return Ok((chosen.order, vec![begin(plan, store, chosen).await]));
+        let plan = &self.plan;
+        let reading = self.reading()?;
+        if let Some(Chosen { order, range }) = self.chosen.clone() {
+            return reading.begin(order, vec![range]).await;
         }
         let mut terms: Vec<Expr> = filters.iter().flat_map(split_conjunction).cloned().collect();
-        if plan.is_table && self.shards.get().is_some() {
+        if plan.is_table && reading.entries.is_none() {
             // Another node may store added columns elsewhere. Only the key is first in every copy.
             let schema = plan.graph.output.schema();
             let is_key =
@@ -123,22 +132,15 @@ impl RowsTable {
             terms.retain(|term| term.column_refs().iter().all(|column| is_key(&column.name)));
         }
         let Access { order, ranges, .. } = Access::best(self, &terms)?;
-        if let Some((shards, _)) = self.shards.get() {
-            return Ok((order, shards.begin(&ranges).await?));
+        reading.begin(order, ranges).await
+    }
+
+    /// Supplies the rows. The caller must keep them until the physical plan is complete.
+    pub(crate) fn supply(&self, reading: &Arc<Reading>, is_reread: bool) {
+        self.source.get_or_init(|| Source { reading: Arc::downgrade(reading), is_reread });
+        if let Some(time) = &self.time {
+            *time.lock() = reading.progress.time;
         }
-        let (order, rows) =
-            begin_ranges(plan, Arc::clone(&self.source()?.store), order, ranges).await?;
-        Ok((order, vec![rows]))
-    }
-
-    /// Supplies the shards. They must stay held until the physical plan is complete.
-    pub(crate) fn supply_shards(&self, shards: Leased, is_reread: bool) {
-        self.shards.get_or_init(|| (shards, is_reread));
-    }
-
-    /// Supplies the copy. It must stay locked until the physical plan is complete.
-    pub(crate) fn supply(&self, source: Source) {
-        self.source.get_or_init(|| source);
     }
 
     /// Returns the order of the rows, as far as the projection keeps its columns.
@@ -183,8 +185,7 @@ impl TableProvider for RowsTable {
         let schema = Arc::clone(self.plan.graph.output.schema());
         let projection =
             projection.cloned().unwrap_or_else(|| (0..self.shown.fields().len()).collect());
-        let is_reread = self.shards.get().map(|(_, is_reread)| *is_reread);
-        if is_reread.map_or_else(|| self.source().map(|it| it.is_reread), Ok)? {
+        if self.source.get().is_some_and(|source| source.is_reread) {
             let batches = [stream::iter(batches).flatten().try_collect().await?];
             return Ok(MemorySourceConfig::try_new_exec(&batches, schema, Some(projection))?);
         }

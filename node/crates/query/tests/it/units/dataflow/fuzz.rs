@@ -3,6 +3,7 @@
 use alluvium_core::ids::ViewId;
 use alluvium_dataflow::feed::Update;
 use alluvium_dataflow::request::{ShardId, ShardRequest, decode_update, encode_update};
+use alluvium_dataflow::snapshot_request::{Grant, Page};
 use alluvium_views::dataflow::{Journal, JournalEntry, KeyRange, Links, Progress};
 use cluster_fuzz::Target;
 
@@ -14,6 +15,8 @@ fn shard_request() {
     let range = KeyRange { start: vec![1, 2], end: vec![1, 3], skipped: 0 };
     let requests = [ShardRequest::Hold(id, Default::default()), ShardRequest::Scan(5, vec![range])];
     let mut seeds = requests.map(|request| request.encode().to_vec()).to_vec();
+    seeds.extend(super::request::snapshot_requests().into_iter().map(|(_, bytes)| bytes));
+    seeds.extend([Grant::default().encode().to_vec(), Page::default().encode().to_vec()]);
     seeds.push(Progress::default().encode());
     let links = Links { journal: Some(Journal::new(7)), borrowing: [1].into(), ..Links::default() };
     seeds.push(Progress { links, ..Progress::default() }.encode());
@@ -26,6 +29,12 @@ fn shard_request() {
     Target::new("shard_request", env!("CARGO_MANIFEST_DIR")).run(seeds, |input| {
         if let Ok(request) = ShardRequest::decode(input) {
             assert_eq!(ShardRequest::decode(&request.encode()), Ok(request));
+        }
+        if let Ok(grant) = Grant::decode(input) {
+            assert_eq!(Grant::decode(&grant.encode()), Ok(grant));
+        }
+        if let Ok(page) = Page::decode(input) {
+            assert_eq!(page.encode(), input);
         }
         if let Ok(update) = decode_update(&input.to_vec().into(), &schema) {
             decode_update(&encode_update(&update), &schema).unwrap();
