@@ -16,6 +16,9 @@ use crate::peer::convert::RemoteEnds;
 use crate::peer::scan::RemoteRows;
 use crate::peer::{PeerError, PeerResponse};
 
+/// The interval at which a node without a replica looks for the successor of a silent owner.
+const SUCCESSOR_INTERVAL: Duration = Duration::from_millis(300);
+
 /// The delay between attempts, cut short by a cluster change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -88,6 +91,7 @@ impl PartitionHandle {
                     answer = Box::pin(self.call_remote(node, request)) => answer,
                     // An unresponsive former owner would otherwise delay the request.
                     () = cluster.owned_by_another(self.group, node, known) => break,
+                    () = Box::pin(self.find_successor(node)), if self.log().is_none() => break,
                 };
                 match answer {
                     Ok(PeerResponse::Here(answer)) => {
@@ -105,6 +109,10 @@ impl PartitionHandle {
                     Err(error) => reason = Some(error.to_string()),
                 }
             }
+            // Without a replica, this node hears of an election only by asking the other replicas.
+            if self.log().is_none() && named == cluster.owner(self.group) {
+                cluster.seems_led_by(self.group, hint);
+            }
             if OWNER_TIMEOUT < watch.elapsed() {
                 let partition = self.number;
                 let missing = cluster.missing_majority(self.group);
@@ -117,6 +125,20 @@ impl PartitionHandle {
             if hint.is_none() || follows {
                 // Retry after either a cluster change or the timeout.
                 let _ = tokio::time::timeout(RETRY_INTERVAL, changes.changed()).await;
+            }
+        }
+    }
+
+    /// Completes when a replica other than the `silent` one turns out to own the partition.
+    async fn find_successor(&self, silent: NodeId) {
+        let cluster = self.peers.cluster();
+        loop {
+            tokio::time::sleep(SUCCESSOR_INTERVAL).await;
+            for node in cluster.candidates(self.group).into_iter().filter(|node| *node != silent) {
+                if let Ok(PeerResponse::Here(_)) = self.peers.frontier(node, self.group, None).await
+                {
+                    return cluster.seems_led_by(self.group, Some(node));
+                }
             }
         }
     }
