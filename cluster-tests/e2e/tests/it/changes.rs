@@ -45,3 +45,8 @@ async fn layers_outlive_faults_and_an_upgrade() -> Result<()> {
 async fn nodes_without_a_copy_serve_a_view() -> Result<()> {
     run(&["unittest", "changes.test_placement"]).await
 }
+
+#[tokio::test]
+async fn an_append_only_result_is_kept_in_a_log() -> Result<()> {
+    run(&["unittest", "changes.test_append_only"]).await
+}

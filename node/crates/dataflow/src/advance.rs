@@ -145,6 +145,7 @@ impl Stepper<'_> {
                     return Ok(state);
                 }
                 progress.time = progress.time.max(self.time);
+                self.update_log(&state, &mut progress);
                 work = Work::Events(next, &lenders);
             }
             state = self.step(state, work, progress, &mut size).await?;
@@ -159,9 +160,12 @@ impl Stepper<'_> {
         self.step(state, Work::Changes(Supplied::default()), progress, &mut size).await
     }
 
-    /// Does one slice of the work on the indexes of an open state, and unlocks it. Returns true if
-    /// no work remains.
+    /// Does one slice of the work on the order and the indexes of an open state, and unlocks it.
+    /// Returns true if no work remains.
     pub(crate) async fn work_on_indexes(&self, mut state: WriteGuard) -> Result<bool, SqlError> {
+        if state.progress.is_some() && state.status().must_drain() {
+            return self.drain_slice(state).await.map(|_| false);
+        }
         if has_no_index_work(&state) {
             return Ok(true);
         }

@@ -142,6 +142,8 @@ pub struct CopyStatus {
     pub pinned: BTreeMap<(StreamId, PartitionNumber), Range<Offset>>,
     /// True if it has caught up since it was opened or discarded.
     pub is_built: bool,
+    /// True once a read has asked for some keys of the result, or for its first rows.
+    pub is_read_by_key: bool,
     /// The reason its last attempt to advance failed.
     pub error: Option<String>,
     /// True if it has deleted state that may have had rows which are due to be erased, since the
@@ -341,6 +343,15 @@ impl Dataflows {
     pub fn record_read(&self, view: ViewId, shard: u32) {
         if let Some(copy) = self.existing_shard(view, shard) {
             *copy.read_at.lock() = Some(self.now());
+        }
+    }
+
+    /// Records that a read would gain from the order of a view's rows.
+    pub fn record_read_by_key(&self, view: ViewId, plan: &DataflowPlan) {
+        if plan.graph.output.may_log
+            && let Some(copy) = self.existing_copy(view)
+        {
+            copy.status.lock().is_read_by_key = true;
         }
     }
 

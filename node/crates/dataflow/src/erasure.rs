@@ -96,6 +96,7 @@ impl Stepper<'_> {
                     return Err(changed(self.view));
                 }
             }
+            state = self.drain(state).await?;
             state = self.apply_erasure(state, &erasure, pins).await?;
         }
         Ok(state)

@@ -118,6 +118,7 @@ impl Stepper<'_> {
         let (state, progress) = maintainer.lock(view, &plan).await?;
         let pins = maintainer.pin_beyond(&plan, &progress, &acknowledged).await?;
         let state = maintainer.advance(view, &plan, state, &pins).await?;
+        let state = self.drain(state).await?;
         let progress = state.progress.clone().ok_or_else(|| changed(view))?;
         let store = state.store.snapshot();
         drop(state);

@@ -232,5 +232,5 @@ async fn with_backfill(target: &Source, former: Option<&Source>) -> Aim {
 }
 
 async fn scan(source: &Source) -> Scan {
-    Scan::new(source, begin_all(Arc::clone(&source.plan), source.store.clone()).await)
+    Scan::new(source, begin_all(Arc::clone(&source.plan), source.store.snapshot()).await)
 }

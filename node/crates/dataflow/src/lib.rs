@@ -26,7 +26,7 @@
 //! 5. A view over a stream with a retention has a `history`, and its copies `transfer` their
 //!    state. They follow a `DELETE` by an `erasure`, and a replacement can be their [`heir`].
 //! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
-//!    silent partitions.
+//!    silent partitions, and `draining` sorts an append-only result once that is needed.
 //! 7. Copies share their state. [`layers`] advances a view with the views below it, and `inputs`
 //!    (with `input_reads`) passes their changes up. `seeding` starts a copy from a fold,
 //!    `borrowing` (with `lender`) spares a view the rows of its tables, and `trimming` deletes what
@@ -48,6 +48,7 @@ pub mod bound;
 mod closing;
 pub mod copies;
 pub mod cuts;
+mod draining;
 mod erasure;
 mod erasure_turn;
 pub mod feed;

@@ -85,6 +85,12 @@ impl Maintainer<'_> {
                 self.scan(lease, index, is_last, ranges).boxed()
             }
             SnapshotRequest::Entries(lease, start) => self.page(lease, start).boxed(),
+            SnapshotRequest::Sort(wanted) => async move {
+                let (view, plan) = self.wanted(wanted).await?;
+                self.host.copies()?.record_read_by_key(view.id, &plan);
+                Ok(response(None))
+            }
+            .boxed(),
             SnapshotRequest::Probe(wanted, need) => async move {
                 self.admit(wanted, Frontiers::new(), need).await?;
                 Ok(response(None))

@@ -1,6 +1,7 @@
 //! The rows of a table or view at one cut, wherever they are.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{KeyRange, Progress, Stored};
@@ -26,6 +27,8 @@ pub struct Reading {
     pub omitted: Vec<Omitted>,
     /// The stored entries, if they are in one place and have this node's layout. Reads block.
     pub entries: Option<Arc<dyn Stored>>,
+    /// True once a scan has asked for some keys of the result, or for its first rows.
+    pub is_by_key: AtomicBool,
     plan: Arc<DataflowPlan>,
     place: Place,
 }
@@ -49,6 +52,7 @@ impl Reading {
             progress: snapshot.progress,
             omitted: maintainer.omissions_below(plan),
             entries: Some(snapshot.store.clone()),
+            is_by_key: false.into(),
             plan: Arc::clone(plan),
             place: Place::Here(snapshot.store),
         }
@@ -64,6 +68,7 @@ impl Reading {
             progress: rows.progress(),
             omitted: rows.omitted().to_vec(),
             entries: has_entries.then(|| Arc::new(RemoteEntries::new(Arc::clone(&rows))) as _),
+            is_by_key: false.into(),
             plan: Arc::clone(plan),
             place: Place::Elsewhere(rows),
         }
@@ -73,7 +78,14 @@ impl Reading {
     #[must_use]
     pub fn stopped(plan: &Arc<DataflowPlan>, leases: Leases, progress: Progress) -> Reading {
         let place = Place::Stopped(Box::new(leases));
-        Reading { progress, omitted: Vec::new(), entries: None, plan: Arc::clone(plan), place }
+        Reading {
+            progress,
+            omitted: Vec::new(),
+            entries: None,
+            is_by_key: false.into(),
+            plan: Arc::clone(plan),
+            place,
+        }
     }
 
     /// Returns true if the order with this number can be read.
@@ -91,6 +103,9 @@ impl Reading {
         mut order: usize,
         mut ranges: Vec<KeyRange>,
     ) -> Result<(usize, Vec<Batches>), SqlError> {
+        if order == 0 && ranges != [self.plan.graph.output.all()] {
+            self.is_by_key.store(true, Ordering::Relaxed);
+        }
         let is_here = matches!(self.place, Place::Here(_));
         if !self.has_order(order) || !is_here && SENT_RANGES_MAX < ranges.len() {
             order = 0;

@@ -90,6 +90,17 @@ impl Shards {
         .await)
     }
 
+    /// Asks all copies to store an append-only result in order. One that misses this is asked again
+    /// after the first such read of it.
+    pub async fn request_order(self) {
+        let Ok(wanted) = self.wanted(0) else { return };
+        let mut each = Vec::new();
+        for node in self.possible_holders(0) {
+            each.push(self.ask(node, ShardRequest::Snapshot(SnapshotRequest::Sort(wanted))));
+        }
+        join_all(each).await;
+    }
+
     fn wanted(&self, shard: u32) -> Result<Wanted, SqlError> {
         let catalog = catalog_sum(self.host.as_ref(), self.view.id, &self.plan);
         Ok(Wanted { id: self.id(shard)?, catalog })

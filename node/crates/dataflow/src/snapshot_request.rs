@@ -2,7 +2,7 @@
 //! kind of a [shard's request](crate::request).
 //!
 //! ```text
-//! kind u8 | then, for the kinds 1 to 7:
+//! kind u8 | then, for the kinds 1 to 8:
 //! read, follow: copy | frontiers | need u8
 //! bookmark:     copy | precedence flag
 //! cut:          lease u64 | frontiers | time: optional i64
@@ -10,6 +10,7 @@
 //!               | list of (start bytes | end bytes | skipped i64)
 //! entries:      lease u64 | start bytes
 //! probe:        copy | need u8
+//! sort:         copy
 //! copy:         view u64 | shard u32 | fingerprint u64 | catalog u64
 //! ```
 //!
@@ -87,6 +88,8 @@ pub enum SnapshotRequest {
     Entries(u64, Vec<u8>),
     /// Succeeds if the copy is in this condition. The response is empty.
     Probe(Wanted, Need),
+    /// Says that an append-only result is read by key. The response is empty.
+    Sort(Wanted),
 }
 
 /// What a view leaves out because its expressions have failed.
@@ -156,6 +159,10 @@ impl SnapshotRequest {
                 writer.u64(*lease);
                 writer.bytes(start);
             }
+            SnapshotRequest::Sort(wanted) => {
+                writer.u8(8);
+                wanted.encode(writer);
+            }
             SnapshotRequest::Probe(wanted, need) => {
                 writer.u8(7);
                 wanted.encode(writer);
@@ -191,6 +198,7 @@ impl SnapshotRequest {
             }
             6 => SnapshotRequest::Entries(reader.u64()?, reader.bytes()?.into()),
             7 => SnapshotRequest::Probe(Wanted::decode(reader)?, Need::decode(reader)?),
+            8 => SnapshotRequest::Sort(Wanted::decode(reader)?),
             found => {
                 return Err(Malformed::Unknown { what: "request", found: found.into(), at: 2 });
             }

@@ -16,6 +16,7 @@ use alluvium_dataflow::shards::{Leases, Shards};
 use alluvium_dataflow::snapshot::{Bookmark, Snapshot};
 use alluvium_dataflow::snapshot_request::Need;
 use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::Progress;
 
 use super::Context;
 use crate::host::Freshness;
@@ -196,6 +197,15 @@ impl Context {
                 Some(Reading::stopped(plan, leases, totals))
             }
         })
+    }
+
+    /// Records a read by key of the copy with this progress. If that logs its rows, all copies stop.
+    pub(super) fn record_read_by_key(&self, rows: &RowsTable, progress: &Progress) {
+        let Some(dataflows) = self.host.dataflows() else { return };
+        dataflows.record_read_by_key(rows.view.id, &rows.plan);
+        if progress.result_log.is_some_and(|log| log.has_rows() && !log.is_closed) {
+            tokio::spawn(self.shards(&rows.view, &rows.plan).request_order());
+        }
     }
 
     fn has_snapshots(&self) -> bool {

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::stream::{Frontier, Stream};
@@ -145,7 +146,11 @@ impl Context {
             false => blocking(move || shortcuts::rewrite(optimized)).await??,
         };
         let plan = state.query_planner().create_physical_plan(&optimized, state).await?;
-        drop(held);
+        for (table, reading) in dataflows.iter().zip(held) {
+            if reading.is_by_key.load(Ordering::Relaxed) {
+                self.record_read_by_key(table, &reading.progress);
+            }
+        }
         for table in groups {
             let Some(read) = table.result() else { continue };
             report(table.stream(), &read.frontier);

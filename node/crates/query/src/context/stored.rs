@@ -20,7 +20,7 @@ use alluvium_dataflow::snapshot::Snapshot;
 use alluvium_dataflow::snapshot_request::Need;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Index, KeyRange, Output};
+use alluvium_views::dataflow::{KeyRange, Output};
 use alluvium_views::dataflow::{StepError, canonical, conform, nullable};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::cast;
@@ -240,6 +240,9 @@ impl ReadStored for Context {
             };
             let (order, ranges) = ranges_with(plan, key, |order| reading.has_order(order))?;
             let snapshot = stream::iter(reading.begin(order, ranges).await?.1).flatten().boxed();
+            if reading.is_by_key.into_inner() {
+                self.record_read_by_key(&stored.rows, &reading.progress);
+            }
             Ok(Followed { snapshot, frontiers: reading.progress.frontiers, updates })
         }
         .boxed()
@@ -280,10 +283,12 @@ impl Context {
                 Reached::Here(_) => Box::pin(self.maintainer().work_on_indexes(&rows.view)).await?,
                 elsewhere => {
                     let reading = Box::pin(self.read_reached(rows, elsewhere, &pins)).await?;
+                    self.record_read_by_key(rows, &reading.progress);
                     return Box::pin(find_in(reading, &rows.plan, order, &ranges, limits)).await;
                 }
             };
         };
+        self.record_read_by_key(rows, &held.progress);
         let plan = Arc::clone(&rows.plan);
         blocking(move || {
             let rows =
@@ -311,10 +316,12 @@ async fn find_in(
     let (scanned, each) = reading.begin(order, ranges.to_vec()).await?;
     let frontiers = reading.progress.frontiers.clone();
     let quarantined = reading.progress.quarantined;
+    let is_in_order = scanned == order && !reading.progress.has_logged_rows();
     drop(reading);
-    let rows = match plan.index(order).filter(|_| scanned != order) {
-        None => first_in_order(plan.order(order), each, ranges, limits).await?,
-        Some(index) => first_by_index(index, each, ranges, limits).await?,
+    let rows = if is_in_order {
+        first_in_order(plan.order(order), each, ranges, limits).await?
+    } else {
+        first_of_unsorted(plan, order, each, ranges, limits).await?
     };
     Ok(Found { rows, frontiers, quarantined })
 }
@@ -374,19 +381,21 @@ async fn first_in_order(
     Ok(output.within(&concat_batches(output.schema(), &found)?, ranges, limit)?)
 }
 
-/// Returns the first rows within `ranges` of an index, from rows in any order.
-async fn first_by_index(
-    index: &Index,
+/// Returns the first rows within `ranges` of an order, from rows in any other.
+async fn first_of_unsorted(
+    plan: &DataflowPlan,
+    order: usize,
     shards: Vec<Batches>,
     ranges: &[KeyRange],
     (limit, bytes_max): (usize, usize),
 ) -> Result<RecordBatch, SqlError> {
-    let schema = index.rows.schema();
+    let schema = plan.order(order).schema();
     let mut found = RecordBatch::new_empty(Arc::clone(schema));
     for mut batches in shards {
         while let Some(batch) = batches.try_next().await? {
-            let both = [found, index.canonical(&batch)?];
-            found = index.rows.within(&concat_batches(schema, &both)?, ranges, limit)?;
+            let indexed = plan.index(order).map(|index| index.canonical(&batch)).transpose()?;
+            let both = [found, indexed.unwrap_or(batch)];
+            found = plan.order(order).within(&concat_batches(schema, &both)?, ranges, limit)?;
             if bytes_max < own_bytes(&found) {
                 return Err(too_large());
             }

@@ -209,7 +209,8 @@ impl CopyUpkeep {
         let lacks_erasure = history.is_some_and(|it| progress.erased < it.erasures.newest);
         let has_rows = |node: &u16| progress.usage[usize::from(*node)].entries != 0;
         let has_spare_rows = progress.links.borrowing.iter().any(has_rows);
-        if lacks_erasure || has_spare_rows || !progress.index_work.is_empty() {
+        if lacks_erasure || has_spare_rows || status.must_drain() || !progress.index_work.is_empty()
+        {
             return Due::After(URGENT_INTERVAL);
         }
 

@@ -82,28 +82,10 @@ impl Journal {
         token: u64,
         writes: &mut Writes,
     ) -> Result<(), StepError> {
-        let encoded = output.codec.all.encode(&changes.rows)?;
-        let mut first = 0;
-        let mut bytes = 0;
-        for last in 0..changes.len() {
-            bytes += 12 + encoded.get(last).len();
-            if bytes < ENTRY_BYTES && last + 1 < changes.len() {
-                continue;
-            }
-            let mut writer = Writer::default();
-            writer.u64(self.end.token);
-            writer.u64(token);
-            writer.count(last + 1 - first);
-            for row in first..=last {
-                writer.i64(changes.weights[row]);
-                writer.bytes(encoded.get(row));
-            }
-            let entry: Vec<u8> = writer.finish().into();
+        for entry in output.entries_of(changes, self.end.token, token)? {
             self.bytes += entry.len() as u64;
             writes.puts.push((key_of(self.end.number), entry));
             self.end = Place { number: self.end.number + 1, token };
-            first = last + 1;
-            bytes = 0;
         }
         Ok(())
     }
@@ -149,6 +131,37 @@ impl Journal {
 }
 
 impl Output {
+    /// Encodes changes as entries. The first follows `token_before`, and all lead to `token`.
+    pub(super) fn entries_of(
+        &self,
+        changes: &Changes,
+        token_before: u64,
+        token: u64,
+    ) -> Result<Vec<Vec<u8>>, StepError> {
+        let encoded = self.codec.all.encode(&changes.rows)?;
+        let mut entries = Vec::new();
+        let mut first = 0;
+        let mut bytes = 0;
+        for last in 0..changes.len() {
+            bytes += 12 + encoded.get(last).len();
+            if bytes < ENTRY_BYTES && last + 1 < changes.len() {
+                continue;
+            }
+            let mut writer = Writer::default();
+            writer.u64(if first == 0 { token_before } else { token });
+            writer.u64(token);
+            writer.count(last + 1 - first);
+            for row in first..=last {
+                writer.i64(changes.weights[row]);
+                writer.bytes(encoded.get(row));
+            }
+            entries.push(writer.finish().into());
+            first = last + 1;
+            bytes = 0;
+        }
+        Ok(entries)
+    }
+
     /// Reads up to `rows_max` changes between two places of the journal, after the `skipped` first.
     /// Returns `None` if an entry is gone.
     ///

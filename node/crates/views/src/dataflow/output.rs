@@ -1,5 +1,6 @@
 //! The result of a dataflow, stored in sort order so that a read visits only the rows it returns.
 
+use std::collections::BinaryHeap;
 use std::ops::{Bound, ControlFlow};
 
 use arrow::array::{ArrayRef, RecordBatch, new_null_array};
@@ -16,6 +17,7 @@ pub(super) const OUTPUT_NODE: u16 = u16::MAX;
 pub(super) const ROWS_PART: u16 = 0;
 pub(super) const QUARANTINE_PART: u16 = 1;
 pub(super) const INDEX_PART: u16 = 2;
+pub(super) const LOG_PART: u16 = 16;
 
 /// The rows in the first batch of a read. It is small, because many reads want only a few.
 const FIRST_BATCH_ROWS: usize = 32;
@@ -28,6 +30,8 @@ pub struct Output {
     pub(super) codec: RowCodec,
     /// The part of each key before the row.
     pub(super) prefix: Vec<u8>,
+    /// True if rows are only added and have no order, so some may be in a [log](super::ResultLog).
+    pub may_log: bool,
 }
 
 /// A range of the stored rows.
@@ -39,6 +43,14 @@ pub struct KeyRange {
     pub end: Vec<u8>,
     /// The number of leading rows that do not belong to the range.
     pub skipped: i64,
+}
+
+impl KeyRange {
+    /// Returns true if a key lies in one of some sorted ranges.
+    pub(super) fn any_has(ranges: &[KeyRange], key: &[u8]) -> bool {
+        let index = ranges.partition_point(|range| *range.end <= *key);
+        ranges.get(index).is_some_and(|range| *range.start <= *key)
+    }
 }
 
 impl Output {
@@ -55,7 +67,7 @@ impl Output {
         schema: &SchemaRef,
         order: &[SortKey],
     ) -> Result<Output, ArrowError> {
-        Ok(Output { codec: RowCodec::new(schema, order)?, prefix })
+        Ok(Output { codec: RowCodec::new(schema, order)?, prefix, may_log: false })
     }
 
     /// Returns the columns of the result.
@@ -160,8 +172,8 @@ impl Output {
         Ok(flow)
     }
 
-    /// Passes the rows of a range to `emit` in order, until that breaks. The rows are those of the
-    /// moment before the first call.
+    /// Passes the rows of a range to `emit` in order, and then any logged ones, until that breaks.
+    /// The state must not change meanwhile.
     ///
     /// # Errors
     /// Fails if the state cannot be read.
@@ -180,7 +192,7 @@ impl Output {
             Ok(batch) => emit(batch).map_break(Ok),
             Err(error) => ControlFlow::Break(Err(error)),
         };
-        let mut flow = self.visit(stored, range, |row| {
+        let mut add = |row: &[u8]| {
             rows.push(row.to_vec());
             bytes += row.len() + omitted_bytes;
             if rows.len() < rows_max && bytes < BATCH_BYTES_MAX {
@@ -190,14 +202,18 @@ impl Output {
             rows_max = (4 * rows_max).min(BATCH_ROWS_MAX);
             bytes = 0;
             flush(std::mem::take(&mut rows))
-        })?;
+        };
+        let mut flow = self.visit(stored, range, &mut add)?;
+        if flow.is_continue() {
+            flow = self.visit_logged(stored, std::slice::from_ref(range), add)?;
+        }
         if flow.is_continue() && !rows.is_empty() {
             flow = flush(rows);
         }
         Ok(flow.break_value().unwrap_or(Ok(()))?)
     }
 
-    /// Returns the first `limit` rows of some ranges. The state must not change meanwhile.
+    /// Returns the first `limit` rows of some sorted ranges. The state must not change meanwhile.
     ///
     /// # Errors
     /// Fails if the state cannot be read, or with [`StepError::TooLarge`] beyond `bytes_max`.
@@ -222,6 +238,20 @@ impl Output {
                 break;
             }
         }
+
+        // A logged row displaces the last one if it sorts before that.
+        if self.may_log && bytes <= bytes_max {
+            let mut first = BinaryHeap::from(rows);
+            let _ended_early = self.visit_logged(stored, ranges, |row| {
+                first.push(row.to_vec());
+                bytes += row.len();
+                if limit < first.len() {
+                    bytes -= first.pop().map_or(0, |last| last.len());
+                }
+                if bytes_max < bytes { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+            rows = first.into_sorted_vec();
+        }
         if bytes_max < bytes {
             return Err(StepError::TooLarge);
         }
@@ -241,11 +271,7 @@ impl Output {
     ) -> Result<RecordBatch, ArrowError> {
         let encoded = self.codec.all.encode(rows)?;
         let mut found = Vec::from_iter((0..rows.num_rows()).map(|row| encoded.get(row)));
-        found.retain(|row| {
-            let key = self.key(row);
-            let index = ranges.partition_point(|range| range.end <= key);
-            ranges.get(index).is_some_and(|range| range.start <= key)
-        });
+        found.retain(|row| KeyRange::any_has(ranges, &self.key(row)));
         found.sort_unstable();
         self.codec.decode(found.into_iter().take(limit))
     }

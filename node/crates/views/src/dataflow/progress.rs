@@ -12,6 +12,7 @@
 //! | from version 4: marks, which only a view with a horizon has
 //! | from version 5: erased u64
 //! | from version 6: links
+//! | in version 7: result log: start u64 | end u64 | closed flag
 //! ```
 //!
 //! Version 2 is written whenever it suffices, so that the release which knows no other can go on
@@ -26,10 +27,11 @@ use alluvium_core::time::Time;
 
 use super::index_work::IndexWork;
 use super::links::Links;
+use super::result_log::ResultLog;
 use super::succession::Inherited;
 use super::watermark::Marks;
 
-const VERSION: u8 = 6;
+const VERSION: u8 = 7;
 
 /// The state of a dataflow besides that of its operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,6 +67,8 @@ pub struct Progress {
     pub erased: u64,
     /// What ties the state to that of other views and tables.
     pub links: Links,
+    /// The log of an append-only result, once that is large.
+    pub result_log: Option<ResultLog>,
     /// Set until the new sources of an heir have caught up with the kept ones. It is not stored.
     pub inherited: Option<Inherited>,
 }
@@ -98,15 +102,22 @@ impl Progress {
         frontier.and_then(|frontier| frontier.0.get(&partition).copied()).unwrap_or_default()
     }
 
+    /// Returns true if some rows of the result are not stored in order.
+    #[must_use]
+    pub fn has_logged_rows(&self) -> bool {
+        self.result_log.is_some_and(ResultLog::has_rows)
+    }
+
     /// Returns the stored form.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        let has_links = self.links != Links::default();
+        let has_log = self.result_log.is_some();
+        let has_links = has_log || self.links != Links::default();
         let has_erased = has_links || self.erased != 0;
         let has_marks = has_erased || self.marks != Marks::default();
         let needs_version_3 = has_marks || !self.deferred.is_empty() || self.time.is_some();
-        let additions = [needs_version_3, has_marks, has_erased, has_links];
+        let additions = [needs_version_3, has_marks, has_erased, has_links, has_log];
         writer.u8(2 + additions.map(u8::from).iter().sum::<u8>());
         writer.u64(self.fingerprint);
         writer.i64(self.rows);
@@ -152,6 +163,9 @@ impl Progress {
         }
         if has_links {
             self.links.encode(&mut writer);
+        }
+        if let Some(log) = self.result_log {
+            log.encode(&mut writer);
         }
         writer.finish().into()
     }
@@ -204,6 +218,9 @@ impl Progress {
         if 6 <= version {
             progress.links = Links::decode(&mut reader)?;
         }
+        if 7 <= version {
+            progress.result_log = Some(ResultLog::decode(&mut reader)?);
+        }
         reader.end().map(|()| progress)
     }
 }
@@ -254,7 +271,12 @@ mod tests {
             Progress { links: Links { omitted_events: 7, ..Links::default() }, ..progress };
         assert_eq!(Progress::decode(&sixth).as_ref(), Ok(&progress));
         assert_eq!(progress.encode(), sixth);
-        for bytes in [bytes, second, third, fifth, sixth] {
+        let seventh = [vec![7], sixth[1..].to_vec(), words(&[2, 9]), vec![1]].concat();
+        let result_log = Some(ResultLog { start: 2, end: 9, is_closed: true });
+        let progress = Progress { result_log, ..progress };
+        assert_eq!(Progress::decode(&seventh).as_ref(), Ok(&progress));
+        assert_eq!(progress.encode(), seventh);
+        for bytes in [bytes, second, third, fifth, sixth, seventh] {
             assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
         }
     }

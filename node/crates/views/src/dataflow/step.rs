@@ -272,7 +272,8 @@ pub(super) fn step_with(
         outputs.push(expiring.hold(id, purpose.pass(id.into(), output)?)?);
     }
     let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
-    let stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;
+    let mut stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;
+    lent.puts.append(&mut stepped.lent.puts);
     Ok(Stepped { lent, is_dropping, ..stepped })
 }
 
@@ -308,24 +309,33 @@ fn conclude(
     let result = outputs.last().unwrap_or(&none);
     let revised = purpose.revise(graph.nodes.len(), &[result])?;
     let result = revised.as_ref().map_or(result, |revised| &revised[0]);
-    let result = store_result(graph, result, stored, progress, &mut writes, context)?;
+    let mut lent = Writes::default();
+    let result = store_result(graph, result, stored, progress, &mut writes, &mut lent, context)?;
     let emitted = outputs.iter().chain([&result]).map(Changes::len).collect();
-    Ok(Stepped { writes, lent: Writes::default(), changes: result, is_dropping: false, emitted })
+    Ok(Stepped { writes, lent, changes: result, is_dropping: false, emitted })
 }
 
-/// Applies the changes of the last node to the stored result, and returns them with each row once.
+/// Applies the changes of the last node to the stored result, and returns them. No step reads
+/// the entries of its log, so those go to `lent`.
 fn store_result(
     graph: &Graph,
     result: &Changes,
     stored: &dyn Stored,
     progress: &mut Progress,
     writes: &mut Writes,
+    lent: &mut Writes,
     mut context: Context<'_>,
 ) -> Result<Changes, StepError> {
     let usage = &mut progress.usage[graph.nodes.len()];
-    let mut rows = Space::new(stored, OUTPUT_NODE, ROWS_PART);
-    let result = graph.output.apply(result, &mut rows)?;
-    context.spend(rows.finish(writes, usage))?;
+    let result = if let Some(log) = progress.result_log.as_mut().filter(|log| !log.is_closed) {
+        context.spend(log.append(&graph.output, result, lent, usage)?)?;
+        result.clone()
+    } else {
+        let mut rows = Space::new(stored, OUTPUT_NODE, ROWS_PART);
+        let result = graph.output.apply(result, &mut rows)?;
+        context.spend(rows.finish(writes, usage))?;
+        result
+    };
     apply_to_indexes(graph, &result, stored, &progress.index_work, writes, usage, &mut context)?;
     progress.rows += result.weights.iter().sum::<i64>();
 

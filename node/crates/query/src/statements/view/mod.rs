@@ -339,6 +339,9 @@ fn add_state_sizes(context: &Context, view: ViewId, rows: &mut [ExplainRow]) {
         if entries != 0 {
             row.why += &format!(" (state: {entries} entries, {bytes} bytes)");
         }
+        if node + 1 == steps && copies.iter().any(|(_, copy)| copy.progress.has_logged_rows()) {
+            row.why += " (in a log, until the rows are needed in order)";
+        }
         let rate: f64 = rates.sum();
         if 0.05 <= rate {
             row.why += &format!(" (output: {rate:.1} changes/s)");

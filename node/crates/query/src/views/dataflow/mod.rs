@@ -210,7 +210,11 @@ impl Builder<'_> {
         options: &ViewOptions,
         text_fingerprint: u64,
     ) -> Result<DataflowPlan, SqlError> {
-        let output = Output::new(&result.schema, &result.order).map_err(unstorable)?;
+        let mut output = Output::new(&result.schema, &result.order).map_err(unstorable)?;
+        output.may_log = result.is_append_only
+            && result.order.is_empty()
+            && options.retention.is_none()
+            && options.sharding.is_none();
         let (expiry, bounds) = self.expiry(&result, options)?;
         let Builder { nodes, notes, streams, scans, description, layers, .. } = self;
         let graph = Graph { nodes, output, indexes, expiry };

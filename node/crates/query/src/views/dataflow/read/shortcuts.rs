@@ -4,6 +4,7 @@
 //! scans.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use alluvium_dataflow::rows::Chosen;
 use alluvium_dialect::numbers::without_merged_zeros;
@@ -101,6 +102,9 @@ fn in_order(sort: &Sort, skipped: usize) -> Result<Option<LogicalPlan>, SqlError
     let otherwise = || (skipped == 0).then(|| LogicalPlan::Sort(sort.clone()));
     let Some(keys) = keys.collect::<Option<Vec<SortKey>>>() else { return Ok(otherwise()) };
     let plan = &chain.table.plan;
+    if sort.fetch.is_some() && plan.graph.output.order().starts_with(&keys) {
+        chain.table.reading()?.is_by_key.store(true, Ordering::Relaxed);
+    }
     let narrowest = Access::best(&chain.table, &chain.terms)?.narrowness().0;
     for (order, index) in chain.table.indexes() {
         let access = Access::by(plan, order, &chain.terms)?;

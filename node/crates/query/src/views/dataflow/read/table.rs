@@ -189,7 +189,8 @@ impl TableProvider for RowsTable {
             let batches = [stream::iter(batches).flatten().try_collect().await?];
             return Ok(MemorySourceConfig::try_new_exec(&batches, schema, Some(projection))?);
         }
-        let ordering = self.ordering(order, &projection);
+        let is_in_order = !self.reading()?.progress.has_logged_rows();
+        let ordering = self.ordering(order, &projection).filter(|_| is_in_order);
         let parts = batches.into_iter().map(|batches| {
             Arc::new(Begun { schema: Arc::clone(&schema), batches: Mutex::new(Some(batches)) })
                 as Arc<dyn PartitionStream>

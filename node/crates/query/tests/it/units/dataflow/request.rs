@@ -41,6 +41,7 @@ pub(super) fn snapshot_requests() -> Vec<(ShardRequest, Vec<u8>)> {
         ),
         (SnapshotRequest::Entries(7, vec![8]), vec![word(7), key(8)]),
         (SnapshotRequest::Probe(wanted, Need::Current), vec![copy(), vec![2]]),
+        (SnapshotRequest::Sort(wanted), vec![copy()]),
     ];
     let each = (1..).zip(requests).map(|(kind, (request, parts))| {
         (ShardRequest::Snapshot(request), [vec![1, 8, kind], parts.concat()].concat())
