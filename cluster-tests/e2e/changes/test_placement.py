@@ -36,7 +36,8 @@ class Case(unittest.TestCase):
         self.sql(SCORES.format(""))
 
     def play(self, count):
-        self.sql(f"INSERT INTO plays SELECT n::TEXT, n % 2, n FROM generate_series(1, {count}) g(n)")
+        self.sql(f"""INSERT INTO plays
+            SELECT n::TEXT, n % 2, n FROM generate_series(1, {count}) g (n)""")
 
     def holders(self, view):
         query = f"SELECT max(state_bytes) > 0 FROM system.views WHERE view = '{view}'"
@@ -124,6 +125,18 @@ class Faults(Case):
 
 
 class Moves(Case):
+    def test_a_new_holder_copies_the_state_and_follows_its_table(self):
+        self.start(1)
+        self.create_scores()
+        self.play(11_000)
+        odd = "SELECT count(*) FROM scores WHERE name = 'odd'"
+        self.assertEqual(self.sql(odd), [(5500,)])
+        self.nodes.append(self.enterContext(Node(*FLAGS, seed=self.nodes[0])))
+        until(lambda: "imported the state of a dataflow" in self.nodes[1].output())
+        self.sql("UPDATE teams SET name = 'odd'")
+        self.assert_everywhere(odd, (11_000,))
+        self.assertEqual(self.nodes[1].sql("AUDIT VIEW scores")[0][5], "equal")
+
     def test_a_history_outlives_an_erasure_a_new_measure_a_move_and_a_restore(self):
         self.start(4)
         self.create_scores("1 second")

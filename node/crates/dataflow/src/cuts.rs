@@ -2,7 +2,8 @@
 //!
 //! 1. The statement takes a [`Bookmark`] of each view, which needs no lock.
 //! 2. It chooses a cut that includes them all.
-//! 3. A copy that has not passed the cut advances to it, as it would have done anyway. For any other,
+//! 3. A copy that has not passed the cut advances to it, as it would have done anyway. For any
+//!   other,
 //!    a [fork](crate::fork) of the bookmark takes the few events in between.
 //!
 //! If the fork cannot, the statement has been *overtaken* and begins again. It then asks for
@@ -82,7 +83,8 @@ impl Maintainer<'_> {
         Ok(bookmark)
     }
 
-    /// Returns the view at exactly `pins` and `time`, or `None` if the statement has been overtaken.
+    /// Returns the view at exactly `pins` and `time`, or `None` if the statement has been
+    /// overtaken.
     pub async fn read_at(
         &self,
         mut bookmark: Bookmark,

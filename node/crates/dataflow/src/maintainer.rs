@@ -127,7 +127,8 @@ impl Maintainer<'_> {
         let stepper = self.stepper(view, plan)?;
         let (mut state, mut progress) = match stepper.history()? {
             Some(_) => stepper.open_with_history(state).boxed().await?,
-            None => stepper.open(state).await?,
+            None if is_open => stepper.open(state).await?,
+            None => stepper.open_or_import(state).boxed().await?,
         };
         // An heir cannot stop before the frontiers of its predecessor.
         if let Some(inherited) = &progress.inherited {

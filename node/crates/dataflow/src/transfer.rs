@@ -9,6 +9,7 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
+use alluvium_core::meta::version::FORWARDED_READS;
 use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Progress, StoredFingerprint};
@@ -19,7 +20,7 @@ use tokio::sync::mpsc;
 use crate::advance::{Stepper, WriteGuard};
 use crate::copies::{StateStore, blocking};
 use crate::maintainer::Maintainer;
-use crate::pins::FragmentOutput;
+use crate::pins::{FragmentOutput, Freshness};
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
 use crate::request::{ShardId, ShardRequest};
@@ -29,6 +30,9 @@ const CHUNKS_IN_FLIGHT: usize = 2;
 
 /// The longest wait for one message of the sender.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+
+/// The most events from which a new copy is built although another node may have the state.
+const REBUILT_EVENTS_MAX: u64 = 10_000;
 
 /// The outcome of an attempt to import state.
 pub(crate) enum Import {
@@ -83,6 +87,36 @@ impl Maintainer<'_> {
 }
 
 impl Stepper<'_> {
+    /// Opens the state of a view without a history. A new holder of a large one imports it.
+    pub(crate) async fn open_or_import(
+        &self,
+        state: WriteGuard,
+    ) -> Result<(WriteGuard, Progress), SqlError> {
+        let (state, progress) = self.open(state).await?;
+
+        // The state of a derived view refers to journals that only its own node has.
+        let (_, views) = self.host.catalogs();
+        let entry = views.get(&self.view.definition.name);
+        if !progress.usage.is_empty()
+            || self.plan.is_derived()
+            || !entry.is_some_and(|entry| entry.built && entry.current.id == self.view.id)
+            || self.host.cluster_version() < FORWARDED_READS
+            || self.host.live_peers().is_empty()
+        {
+            return Ok((state, progress));
+        }
+        // The replicas of a new node are still empty, so their owners are asked.
+        let Ok(pins) = self.host.pin_inputs(self.plan, &Freshness::Linearizable).await else {
+            return Ok((state, progress));
+        };
+        let events = pins.values().flat_map(|(_, pins)| pins).map(|pin| pin.end.since(pin.start));
+        if events.sum::<u64>() <= REBUILT_EVENTS_MAX {
+            return Ok((state, progress));
+        }
+        let (state, _) = self.import(state, &pins).await?;
+        self.open(state).await
+    }
+
     /// Replaces the state with that of the first node whose copy can advance to `pins`.
     pub(crate) async fn import(
         &self,

@@ -199,7 +199,8 @@ impl Context {
         })
     }
 
-    /// Records a read by key of the copy with this progress. If that logs its rows, all copies stop.
+    /// Records a read by key of the copy with this progress. If that logs its rows, all copies
+    /// stop.
     pub(super) fn record_read_by_key(&self, rows: &RowsTable, progress: &Progress) {
         let Some(dataflows) = self.host.dataflows() else { return };
         dataflows.record_read_by_key(rows.view.id, &rows.plan);

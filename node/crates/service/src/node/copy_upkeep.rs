@@ -169,7 +169,8 @@ impl CopyUpkeep {
         ends.collect()
     }
 
-    /// Watches the remote partitions of a copy with subscribers. Returns true if one has new events.
+    /// Watches the remote partitions of a copy with subscribers. Returns true if one has new
+    /// events.
     fn watch_remote(&mut self, view: &View, status: &CopyStatus) -> bool {
         let found = self.dataflows.has_subscribers(view.id, self.shard);
         self.has_subscribers = found.unwrap_or(self.has_subscribers);

@@ -194,7 +194,8 @@ impl Supervisor {
         if holds(&self.node, &assignment.view, shard) {
             self.left.remove(&id);
         } else {
-            // A whole copy stays current until it goes, because it may have subscribers and readers.
+            // A whole copy stays current until it goes, because it may have subscribers and
+            // readers.
             self.left.entry(id).or_insert_with(Stopwatch::start);
             let is_whole = assignment.view.definition.options.sharding.is_none();
             if !(is_whole && assignment.is_switched && self.dataflows.is_built(id.0, shard)) {

@@ -3,8 +3,9 @@
 //! A step then writes a few large entries instead of sorting its rows and writing each. The entries
 //! have the layout of a [journal's](super::journal), with the token 0, and are numbered from 0.
 //!
-//! Invariant: the result is the rows that are stored in order, plus those in the log. Only reads may
-//! run while the log has entries. Indexes, erasures and heirs need it [drained](ResultLog::drain).
+//! Invariant: the result is the rows that are stored in order, plus those in the log. Only reads
+//! may run while the log has entries. Indexes, erasures and heirs need it
+//! [drained](ResultLog::drain).
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
