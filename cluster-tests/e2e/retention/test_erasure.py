@@ -59,7 +59,7 @@ class Erasure(FoldCase):
         columns = "count(*) AS n, count(DISTINCT customer || item) AS buyers"
         [node] = self.start(1, reach=f"SELECT {columns} FROM orders")
         self.assertIn('"reach" may have deleted values in the state of', node.error(ERASE))
-        partly = f"{ERASE} AND cents = 100"
+        partly = f"{ERASE} AND cents < 200"
         self.assertIn('"lifetime" may have deleted values in its keys', node.error(partly))
         self.assertIn("accept_history_loss", node.error("DELETE FROM orders"))
         self.assert_view(node, "lifetime", (ANN, 2, 1000), *OTHERS)

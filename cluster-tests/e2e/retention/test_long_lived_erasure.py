@@ -191,15 +191,6 @@ class Horizons(LongLivedCase):
         self.start(closed.format("orders"), closed.format("kept"), top=f"AS {top}")
         self.erase_her()
 
-    def test_a_view_that_mixes_her_rows_with_others_is_in_the_way(self) -> None:
-        before = "SELECT customer, at, lag(cents) OVER (PARTITION BY item ORDER BY at) FROM {0}"
-        node = self.start(before=f"{HORIZON} AS {before}")
-        self.order(ANN, 0)
-        self.expire()
-        self.order(ANN, 1)
-        self.assertIn('"before" frees its state by a watermark', node.error(ERASE))
-        self.assert_twins()
-
     def test_orders_that_arrive_meanwhile_count_once(self) -> None:
         node = self.start(windows=f"{HORIZON} AS {WINDOWS}")
         self.order("bob", 20)

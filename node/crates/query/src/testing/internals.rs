@@ -1,5 +1,10 @@
 //! The parts of the engine that `tests/it/units` tests on their own.
 
+use std::sync::Arc;
+
+use alluvium_dataflow::plan::DataflowPlan;
+
+use crate::StoredRows;
 pub use crate::catalog::system::queries;
 pub use crate::context::literals::parameterize;
 pub use crate::context::memory_quota::QuotaPool;
@@ -15,3 +20,9 @@ pub use crate::views::dataflow::reference::exact_sum::Expansion;
 pub use crate::views::dataflow::stored::reencode_plan;
 pub use crate::views::evaluate_error::{from_sql, to_sql};
 pub use crate::views::fold::lookup::{compares_parameters, value_of};
+
+/// Returns the plan of the dataflow that stores some rows.
+#[must_use]
+pub fn plan_of(stored: &StoredRows) -> Arc<DataflowPlan> {
+    Arc::clone(&stored.rows.plan)
+}

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use alluvium_views::fold::{Derivation, Evaluate};
+use alluvium_views::fold::{Derivation, Evaluate, Operand};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column};
+use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, Literal};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 
@@ -19,6 +19,10 @@ const SPELLINGS: &[&str] = &[
     "btrim", "concat", "digest", "encode", "initcap", "lower", "ltrim", "md5", "reverse", "rtrim",
     "sha224", "sha256", "sha384", "sha512", "upper",
 ];
+
+/// Those of them that give no two keys the same result.
+const INJECTIVE: &[&str] =
+    &["concat", "digest", "encode", "md5", "reverse", "sha224", "sha256", "sha384", "sha512"];
 
 /// The functions that return a part of a text.
 const PARTS: &[&str] = &["left", "right", "split_part", "substr"];
@@ -46,6 +50,57 @@ pub(crate) fn derivation(
     }
 }
 
+/// See [`Evaluate::is_injective`].
+pub(crate) fn is_injective(spelling: &Expr) -> bool {
+    let function = spelling.downcast_ref::<ScalarFunctionExpr>();
+    let target = spelling.downcast_ref::<CastExpr>().map(CastExpr::cast_type);
+    function.is_none_or(|function| INJECTIVE.contains(&function.name()))
+        && target.is_none_or(|target| target.is_string() || target.is_binary())
+        && spelling.children().into_iter().all(is_injective)
+}
+
+/// See [`Evaluate::operands`].
+pub(crate) fn operands(
+    expr: &Expr,
+    compile: fn(Expr) -> Arc<dyn Evaluate>,
+) -> Option<Vec<Operand>> {
+    if let Some(cast) = expr.downcast_ref::<CastExpr>() {
+        return operands(cast.expr(), compile).filter(|_| cast.cast_type().is_string());
+    }
+    let is_call = expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|it| it.name() == "concat");
+    let operator = expr.downcast_ref::<BinaryExpr>().map(BinaryExpr::op);
+    if !is_call && operator != Some(&Operator::StringConcat) {
+        return None;
+    }
+
+    let mut all = Vec::new();
+    for child in expr.children() {
+        if collect_columns(child).is_empty() {
+            let text = child.downcast_ref::<Literal>()?.value().try_as_str()??;
+            all.extend((!text.is_empty()).then(|| Operand::Text(text.to_owned())));
+            continue;
+        }
+        // `concat` skips an operand that is null, and with it the constants of that operand.
+        let inner = operands(child, compile).filter(|_| !is_call);
+        all.extend(inner.unwrap_or_else(|| vec![Operand::Value(compile(Arc::clone(child)))]));
+    }
+    Some(all)
+}
+
+/// See [`Evaluate::choices`].
+pub(crate) fn choices(expr: &Expr) -> Option<Vec<usize>> {
+    let results = match expr.downcast_ref::<CaseExpr>() {
+        Some(case) => results_of(case),
+        None if expr.downcast_ref::<ScalarFunctionExpr>()?.name() == "coalesce" => expr.children(),
+        None => return None,
+    };
+    results.iter().map(|it| it.downcast_ref::<Column>().map(Column::index)).collect()
+}
+
+fn results_of(case: &CaseExpr) -> Vec<&Expr> {
+    case.when_then_expr().iter().map(|it| &it.1).chain(case.else_expr()).collect()
+}
+
 fn relation(expr: &Expr, column: usize) -> Relation {
     if collect_columns(expr).iter().all(|read| read.index() != column) {
         return Relation::Part;
@@ -60,12 +115,7 @@ fn relation(expr: &Expr, column: usize) -> Relation {
 
     // The conditions of a `CASE` only choose among its results.
     let case = expr.downcast_ref::<CaseExpr>();
-    let operands = match case {
-        Some(case) => {
-            case.when_then_expr().iter().map(|it| &it.1).chain(case.else_expr()).collect()
-        }
-        None => expr.children(),
-    };
+    let operands = case.map_or_else(|| expr.children(), results_of);
     let mut variable = operands.iter().enumerate().filter(|it| !collect_columns(it.1).is_empty());
     let (Some((place, operand)), None) = (variable.next(), variable.next()) else {
         let is_part = operands.iter().all(|it| matches!(relation(it, column), Relation::Part));

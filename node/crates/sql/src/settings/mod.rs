@@ -125,6 +125,12 @@ impl SessionSettings {
         }
     }
 
+    /// Returns true if a `DELETE` may leave this view as it is, should it be unable to follow.
+    #[must_use]
+    pub fn erasure_skips(&self, view: &str) -> bool {
+        self.session.values().known("alluvium.erasure_skips").split(',').any(|it| it.trim() == view)
+    }
+
     /// Returns the settings of the statement that `state` plans.
     pub fn of(state: &SessionState) -> Arc<SessionSettings> {
         state.config().get_extension().unwrap_or_default()

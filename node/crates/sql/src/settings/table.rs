@@ -68,6 +68,7 @@ pub const ISOLATION_LEVELS: &[&str] =
 /// All settings.
 pub const SETTINGS: &[Setting] = &[
     setting("alluvium.column_names", "expression", Domain::Word(&["expression", "postgres"])),
+    setting("alluvium.erasure_skips", "", Domain::Text),
     setting("alluvium.spread_queries", "off", Domain::Flag),
     setting("application_name", "", Domain::Text),
     setting("client_min_messages", "notice", Domain::Word(MESSAGE_LEVELS)),

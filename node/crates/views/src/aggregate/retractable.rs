@@ -129,6 +129,22 @@ impl<'a> Totals<'a> {
         Ok(())
     }
 
+    /// Returns the slot and the label of each class of a model.
+    pub fn labels(&self) -> impl Iterator<Item = (usize, &str)> {
+        let cells = self.cells.iter().enumerate();
+        cells.flat_map(|(slot, cell)| cell.training.labels().map(move |label| (slot, label)))
+    }
+
+    /// Removes the class with each label from the model in its slot.
+    pub fn remove_classes(&mut self, labels: &ArrayRef, slots: &[u32]) -> Result<(), ArrowError> {
+        let labels = cast(labels, &DataType::Utf8View)?;
+        for (row, slot) in slots.iter().enumerate() {
+            let cell = &mut self.cells[*slot as usize];
+            cell.count -= cell.training.remove(labels.as_string_view().value(row));
+        }
+        Ok(())
+    }
+
     /// Appends the total of each slot to its bytes.
     pub fn write(&self, written: &mut [Vec<u8>]) {
         for (cell, out) in self.cells.iter().zip(written) {

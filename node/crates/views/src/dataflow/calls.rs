@@ -81,7 +81,8 @@ pub(super) enum Edit {
     Keep,
     /// It takes the rows for which this is true.
     Add(Vec<bool>),
-    /// The rows retract values that it has stored. A folded state becomes empty.
+    /// The rows retract values that it has stored. A folded state becomes empty, and a classifier
+    /// loses their classes.
     Remove,
 }
 
@@ -199,11 +200,19 @@ impl Call {
         matches!(self.method, Method::Folded | Method::First { forgets: true, .. })
     }
 
+    /// Returns true for a classifier whose state has only sums by label.
+    pub(super) fn has_classes(&self) -> bool {
+        self.method == Method::Totals && self.call.sums_by_label()
+    }
+
     /// Returns the columns of the input of which the state may have values as they are.
     pub(super) fn kept_arguments(&self) -> Range<usize> {
-        let keeps_values = self.grows_with_values()
-            || first_in_order(&self.call.aggregate).is_some()
-            || matches!(self.call.aggregate, Aggregate::Model(_));
+        if self.has_classes() {
+            let label = self.arguments.start;
+            return Range { start: label, end: label + 1 };
+        }
+        let keeps_values =
+            self.grows_with_values() || first_in_order(&self.call.aggregate).is_some();
         if keeps_values { self.arguments.clone() } else { Range::default() }
     }
 
@@ -247,7 +256,11 @@ impl Call {
         if self.method == Method::Totals {
             let mut totals = Totals::read(&self.call, stored_states)?;
             let rows = rows.iter().map(|(row, weight)| (*row as usize, slot_of(*row), *weight));
-            totals.add(arguments, rows)?;
+            if self.has_classes() && matches!(edit, Some(Edit::Remove)) {
+                totals.remove_classes(&arguments[0], &grouped.slots)?;
+            } else {
+                totals.add(arguments, rows)?;
+            }
             totals.write(new_states);
             return Ok(totals.into_states()?);
         }

@@ -93,11 +93,13 @@ pub(super) struct Context<'a> {
     spent: usize,
     /// The change in the number of quarantined rows, by reason.
     pub quarantined: BTreeMap<String, i64>,
+    /// True while a join gets the retractions of an erasure, whose matches may be freed.
+    pub lacks_matches: bool,
 }
 
 impl<'a> Context<'a> {
     pub fn new(limits: &'a Limits) -> Context<'a> {
-        Context { limits, spent: 0, quarantined: BTreeMap::new() }
+        Context { limits, spent: 0, quarantined: BTreeMap::new(), lacks_matches: false }
     }
 
     /// Returns the time up to which a sweep goes. Only a mutant makes it differ from `horizon`.

@@ -5,10 +5,12 @@
 //!
 //! The removal is idempotent. Its cursor is therefore not stored, and a restart begins it again.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use alluvium_core::meta::erasures::{Erasure, KeyColumns};
+use alluvium_core::time::Time;
 use arrow::array::RecordBatch;
 use arrow::compute::filter_record_batch;
 use arrow::datatypes::Schema;
@@ -20,11 +22,14 @@ use super::changes::Changes;
 use super::codec::RowCodec;
 use super::context::{Context, Limits, StepError};
 use super::erasure_columns::Finder;
+use super::erasure_frames::Edge;
 use super::erasure_keys::{HashKey, Keys, retracted};
+use super::erasure_mentions::Mention;
 use super::erasure_plan::{Action, ErasurePlan, Guard, Port, Task};
 use super::erasure_replay::Route;
 use super::erasure_restore::TALLY_PART;
 use super::erasure_rows::MARKS_PART;
+use super::erasure_totals::Sealer;
 use super::erasure_trace::Obstacle;
 use super::erasure_values::null_columns;
 use super::expiry::Expiring;
@@ -34,10 +39,12 @@ use super::join::{Join, Position};
 use super::lifetime::free;
 use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::Progress;
-use super::purge::Purge;
+use super::purge::{Purge, SUBTOTALS_PART};
+use super::reach::Extent;
 use super::schedule::{SchedulePart, item_of};
 use super::state::{Copies, ENTRY_OVERHEAD, Space, StorageError, Stored, Writes};
 use super::step::{Purpose, step_with};
+use super::window::{Functions, Window};
 
 /// The part of a step's memory that the entries of a slice may take.
 const SLICE_SHARE: usize = 16;
@@ -109,7 +116,12 @@ impl Eraser {
     pub fn new(graph: &Graph, erasure: &Erasure, hash: HashKey) -> Result<Eraser, Obstacle> {
         let mut plan = graph.plan_erasure(&erasure.sources)?;
         plan.add_row_tasks(&erasure.sources);
-        let keys = Keys { hashes: erasure.keys.clone(), hash };
+        let keys = Keys {
+            hashes: erasure.keys.clone(),
+            hash,
+            forms: plan.forms.clone(),
+            tags: plan.tags.clone(),
+        };
         Ok(Eraser { sources: erasure.sources.clone(), keys, plan })
     }
 
@@ -204,7 +216,7 @@ impl Eraser {
             Some(_) if self.plan.rereads => Ok(batch.clone()),
             Some(key) if !key.is_empty() => {
                 let copies = vec![key.iter().copied().map(usize::from).collect()];
-                let finder = Finder { copies, form: 0, is_total: true };
+                let finder = Finder { copies, form: 0, is_total: true, tag: None };
                 filter_record_batch(batch, &self.keys.find(&finder, batch.columns())?.into())
             }
             _ => Ok(batch.slice(0, 0)),
@@ -213,13 +225,16 @@ impl Eraser {
     }
 }
 
-impl Slice<'_> {
+impl<'a> Slice<'a> {
     fn run(&mut self, task: &Task, cursor: &mut ErasureCursor) -> Result<Found, StepError> {
         match task {
             Task::Rebuild(route) | Task::Restore(route) => self.replay(route, cursor),
             _ if self.entries.is_empty() => Ok(Found::Nothing),
             Task::Purge(purge) => self.purge(purge),
-            Task::Site { node, input, action } => self.site(*node, *input, action),
+            Task::Site { node, input, action, counted_by } => {
+                self.site(*node, *input, action, *counted_by)
+            }
+            Task::Seal { node, action, mentions } => self.seal(*node, action.as_ref(), mentions),
             Task::Rows { node, input } => {
                 let rows =
                     counted(decode(self.graph, *node, *input, &self.entries)?, &self.entries);
@@ -257,10 +272,21 @@ impl Slice<'_> {
         Ok(Found::Nothing)
     }
 
-    fn site(&mut self, node: NodeId, input: usize, action: &Action) -> Result<Found, StepError> {
+    fn site(
+        &mut self,
+        node: NodeId,
+        input: usize,
+        action: &Action,
+        counted_by: Option<usize>,
+    ) -> Result<Found, StepError> {
         let rows = decode(self.graph, node, input, &self.entries)?;
         let Some(Operator::Group(group)) = self.graph.nodes.get(node).map(|it| &it.operator) else {
-            return Ok(Found::At(Port::Input(node, input), self.changes(action, rows)?));
+            let changes = self.changes(action, rows)?;
+            if let Some(lifetime) = counted_by.map(|it| &self.graph.expiry.lifetimes[it]) {
+                let Slice { graph, stored, progress, writes, .. } = self;
+                lifetime.unschedule(graph, &changes, *stored, progress, writes)?;
+            }
+            return self.change_rows(node, input, action, changes);
         };
 
         // A group does not know its rows, so it goes as a whole.
@@ -274,6 +300,85 @@ impl Slice<'_> {
         let (changes, quarantined) = group.retractions(&self.entries)?;
         self.progress.quarantined -= quarantined;
         Ok(Found::At(Port::Output(node), changes))
+    }
+
+    /// Passes changes to an operator, or applies them if it has [frozen](Edge) rows.
+    fn change_rows(
+        &mut self,
+        node: NodeId,
+        input: usize,
+        action: &Action,
+        mut changes: Changes,
+    ) -> Result<Found, StepError> {
+        let edge = self.edge(node)?.filter(|_| !changes.is_empty());
+        let Some((window @ Window { functions: Functions::Frames(frames), .. }, edge)) = edge
+        else {
+            return Ok(Found::At(Port::Input(node, input), changes));
+        };
+
+        // In an `ASOF JOIN` that looks ahead, the time of a frozen row keeps the next one from
+        // matching left rows that have had their match.
+        if let Action::Retract(finder) = action
+            && window.descends()
+            && frames.altered(window) == Extent::default()
+            && self.graph.supplies_spans(node)
+        {
+            let times = self.keys.select(finder, &window.placeholders(&edge, &changes)?, false)?;
+            changes = Changes::concat(&window.rows.schema, vec![changes, times])?;
+        }
+
+        let mut space = Space::new(self.stored, node as u16, 0);
+        let mut context = Context::new(self.limits);
+        let output = frames.erase(window, &edge, &changes, &mut space, &mut context)?;
+        self.progress.quarantined += context.quarantined.values().sum::<i64>();
+        self.finish(node, vec![space]);
+        Ok(Found::At(Port::Output(node), output))
+    }
+
+    fn seal(
+        &mut self,
+        node: NodeId,
+        action: Option<&Action>,
+        mentions: &[Mention],
+    ) -> Result<Found, StepError> {
+        let Some((window @ Window { functions: Functions::Running(totals), .. }, edge)) =
+            self.edge(node)?
+        else {
+            return Ok(Found::Nothing);
+        };
+
+        // Find the partitions of the final rows or subtotals.
+        let keys = self.entries.iter().map(|(key, _)| key.as_slice());
+        let columns = match action {
+            Some(action) => {
+                let rows = self.changes(action, window.rows.decode(keys)?)?.rows;
+                window.peers.keys.iter().map(|key| Arc::clone(rows.column(key.0))).collect()
+            }
+            None => window.peers.decode(keys)?,
+        };
+        let peers = window.peers.encode_columns(&columns)?;
+        let owners = window.partition.encode_columns(&columns[..window.partition.keys.len()])?;
+        let rows =
+            (0..columns[0].len()).filter(|it| edge.has_passed(owners.get(*it), peers.get(*it)));
+
+        let sealer = Sealer { window, totals, edge: &edge, keys: self.keys, mentions };
+        let mut spaces = [0, SUBTOTALS_PART].map(|part| Space::new(self.stored, node as u16, part));
+        let mut context = Context::new(self.limits);
+        let mut parts = Vec::new();
+        for partition in BTreeSet::from_iter(rows.map(|row| owners.get(row))) {
+            parts.extend(sealer.seal(partition, &mut spaces, &mut context)?);
+        }
+        self.finish(node, spaces.into());
+        let output = window.output.consolidate(&Changes::concat(&window.output.schema, parts)?)?;
+        Ok(Found::At(Port::Output(node), output.changes))
+    }
+
+    /// Returns a window and its edge, if the horizon has begun to free it row by row.
+    fn edge(&self, node: NodeId) -> Result<Option<(&'a Window, Edge)>, ArrowError> {
+        let known = self.progress.marks.horizon.zip(self.graph.expiry.order_lag(node));
+        let Some((horizon, lag)) = known else { return Ok(None) };
+        let Operator::Window(window) = &self.graph.nodes[node].operator else { return Ok(None) };
+        Ok(Some((window, Edge::new(window, Time(horizon.0.saturating_sub(lag)))?)))
     }
 
     fn values(&mut self, node: NodeId, call: usize, finder: &Finder) -> Result<Found, StepError> {
@@ -318,7 +423,7 @@ impl Slice<'_> {
         let stored = counted(rows, &self.entries);
         match action {
             Action::Retract(finder) => self.keys.select(finder, &stored, true).map(retracted),
-            Action::Blank(values) => self.keys.blank(values, &stored),
+            Action::Blank(mentions) => self.keys.blank(mentions, &stored),
             Action::Clear => Ok(retracted(stored)),
         }
     }
@@ -408,7 +513,7 @@ impl Revision<'_> {
         changes: &Changes,
     ) -> Result<Changes, ArrowError> {
         let action = self.eraser.plan.tasks.iter().find_map(|task| match task {
-            Task::Site { node: own, input: side, action } => {
+            Task::Site { node: own, input: side, action, .. } => {
                 ((*own, *side) == (node, input)).then_some(action)
             }
             _ => None,
@@ -453,6 +558,8 @@ fn space_of<'a>(graph: &Graph, task: &Task, stored: &'a dyn Stored) -> Space<'a>
         Task::Outlet { outlet, part, .. } => (graph.expiry.outlets[*outlet].node, *part as u16),
         Task::Values { node, call, .. } => (*node, group_at(graph, *node).part_of(*call)),
         Task::Rebuild(route) | Task::Restore(route) => (route.origin, route.part),
+        Task::Seal { node, action: Some(_), .. } => (*node, 0),
+        Task::Seal { node, action: None, .. } => (*node, SUBTOTALS_PART),
         Task::ClearTally(node) => (*node, TALLY_PART),
     };
     Space::new(stored, node as u16, part)

@@ -1,17 +1,19 @@
 //! What the columns of a node have of an erased key.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::fold::{Derivation, Evaluate};
+use super::erasure_mentions::{Origin, Share};
+use crate::fold::{Derivation, Embedding, Evaluate};
 
 /// What one column has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Value {
     /// Nothing that identifies the key.
     Other,
-    /// Another value of an erased event, in a row that is [shared](Trace::is_shared).
-    Beside,
-    /// One column of the key.
+    /// The [tag](super::erasure_tags) of a union.
+    Tag,
+    /// One column of the key. In any form but the first, it has all parts.
     Key {
         part: usize,
         /// See [`super::erasure_keys`].
@@ -19,8 +21,9 @@ pub(super) enum Value {
         /// False if some rows of the erased events have another value here.
         is_total: bool,
     },
-    /// The result of `top_k` of the key.
-    Counters { form: usize },
+    /// A value of other events than the row's own, which may [mention](super::erasure_mentions)
+    /// the key.
+    Shared(Origin, Share),
     /// A value that may reveal the key, but by which no row can be found.
     Computed,
 }
@@ -43,8 +46,8 @@ pub(super) struct Trace {
     /// The number of columns of the key.
     pub parts: usize,
     pub flow: Flow,
-    /// True if a row with the key also stands for other events, and must stay without the key.
-    pub is_shared: bool,
+    /// The number of a tag, if only the rows with that are of the erased stream.
+    pub tag: Option<usize>,
 }
 
 /// The columns by which erased rows are found.
@@ -55,28 +58,103 @@ pub(super) struct Finder {
     pub form: usize,
     /// True if that finds every row of the erased events.
     pub is_total: bool,
+    /// The column and the number of a tag that the row must have too.
+    pub tag: Option<(usize, usize)>,
 }
 
-/// The forms after the first, each as an earlier form and the expression that converts it.
-pub(super) type Forms = Vec<(usize, Arc<dyn Evaluate>)>;
+/// A form of the key after the first.
+#[derive(Clone, Debug)]
+pub(super) enum Form {
+    /// An earlier form, and the expression that converts it.
+    Spelled(usize, Arc<dyn Evaluate>),
+    /// A text that contains the key.
+    Embedded(Embedding),
+}
+
+/// The forms after the first.
+pub(super) type Forms = Vec<Form>;
 
 impl Value {
     /// Returns true if the column may reveal the key.
     pub fn reveals(self) -> bool {
-        !matches!(self, Value::Other | Value::Beside)
+        !matches!(self, Value::Other | Value::Tag | Value::Shared(_, Share::Beside))
     }
 
     /// Returns the value of a column that has this one only in some of the erased rows.
     pub fn in_some_rows(self) -> Value {
         match self {
             Value::Key { part, form, .. } => Value::Key { part, form, is_total: false },
+            Value::Shared(origin, Share::Key { part, form, .. }) => {
+                Value::Shared(origin, Share::Key { part, form, is_total: false })
+            }
             other => other,
         }
     }
 
     /// Returns the value of a column that is computed from this one in an unknown way.
     pub fn obscured(self) -> Value {
-        if self.reveals() { Value::Computed } else { self }
+        match self {
+            Value::Other | Value::Tag => Value::Other,
+            Value::Key { .. } | Value::Computed => Value::Computed,
+            Value::Shared(_, Share::Beside) => self,
+            Value::Shared(origin, _) => Value::Shared(origin, Share::Computed),
+        }
+    }
+
+    pub fn origin(self) -> Option<Origin> {
+        if let Value::Shared(origin, _) = self { Some(origin) } else { None }
+    }
+
+    /// Returns the value in a row that belongs to the events of its origin.
+    pub fn owned(self) -> Value {
+        let Value::Shared(_, share) = self else { return self };
+        match share {
+            Share::Beside => Value::Other,
+            Share::Key { part, form, is_total } => Value::Key { part, form, is_total },
+            Share::Counters { .. } | Share::Computed => Value::Computed,
+        }
+    }
+
+    /// Returns the value after an origin has brought it into the row of another event.
+    pub fn shared_by(self, origin: Origin) -> Value {
+        let share = match self {
+            Value::Shared(..) => return self,
+            Value::Other | Value::Tag => Share::Beside,
+            Value::Key { part, form, is_total } => Share::Key { part, form, is_total },
+            Value::Computed => Share::Computed,
+        };
+        Value::Shared(origin, share)
+    }
+
+    /// Like [`Value::shared_by`], for a function. It brings nothing else, so it misses no key.
+    pub fn as_result_of(self, origin: Origin) -> Value {
+        match self.owned() {
+            Value::Key { part, form, .. } => {
+                Value::Shared(origin, Share::Key { part, form, is_total: true })
+            }
+            Value::Computed => Value::Shared(origin, Share::Computed),
+            _ => Value::Other,
+        }
+    }
+
+    /// Returns the value of a column that is computed from several with these values.
+    fn combined(values: &[Value]) -> Value {
+        let revealing = Vec::from_iter(values.iter().copied().filter(|it| it.reveals()));
+        let mut origins = values.iter().filter_map(|it| it.origin());
+        match revealing[..] {
+            [value] => value,
+            [first, ..] if revealing.iter().all(|it| it.origin() == first.origin()) => {
+                first.obscured()
+            }
+            [_, ..] => Value::Shared(Origin::MIXED, Share::Computed),
+            // The `coalesce` of both sides of a full join belongs to the side that stays too.
+            [] => match origins.next() {
+                Some(first) if !origins.any(|it| it.faces(first)) => {
+                    Value::Shared(first, Share::Beside)
+                }
+                _ => Value::Other,
+            },
+        }
     }
 }
 
@@ -96,33 +174,79 @@ impl Trace {
         self.columns.iter().any(|value| value.reveals())
     }
 
-    /// Returns the columns with the first form of the key, unless they would miss a row that
-    /// reveals it.
+    /// Returns true if some column may reveal the key of the row's own event.
+    pub fn reveals_own(&self) -> bool {
+        self.own_values().next().is_some()
+    }
+
+    /// Returns true if some column may reveal the key of another event.
+    pub fn has_mentions(&self) -> bool {
+        self.columns.iter().any(|value| value.reveals() && value.origin().is_some())
+    }
+
+    fn own_values(&self) -> impl Iterator<Item = &Value> {
+        self.columns.iter().filter(|value| matches!(value, Value::Key { .. } | Value::Computed))
+    }
+
+    /// Returns the trace for an operator that takes every key in a row for the row's own.
+    pub fn owned(&self) -> Trace {
+        let revealing = self.columns.iter().filter(|value| value.reveals());
+        let is_mixed = 1 < BTreeSet::from_iter(revealing.map(|value| value.origin())).len();
+        let values = self.columns.iter().map(|value| value.owned());
+        self.with(values.map(|value| if is_mixed { value.in_some_rows() } else { value }))
+    }
+
+    /// Returns the parts of the key that the rows have in their first form.
+    pub fn plain_parts(&self) -> BTreeSet<usize> {
+        let parts = self.columns.iter().filter_map(|value| match value {
+            Value::Key { part, form: 0, .. } => Some(*part),
+            _ => None,
+        });
+        parts.collect()
+    }
+
+    /// Returns those parts, if some are missing and nothing else reveals the key. Such a part, as
+    /// the tenant of a customer, belongs to other keys too.
+    pub fn partial_key(&self) -> Option<BTreeSet<usize>> {
+        let is_plain = self.own_values().all(|value| matches!(value, Value::Key { form: 0, .. }));
+        Some(self.plain_parts()).filter(|parts| is_plain && (1..self.parts).contains(&parts.len()))
+    }
+
+    /// Returns the columns with the first complete form of the key, unless they would miss a row
+    /// that reveals it.
     pub fn finder(&self) -> Option<Finder> {
+        let is_plain = self.plain_parts().len() == self.parts;
         let keys = self.columns.iter().enumerate().filter_map(|(column, value)| match *value {
-            Value::Key { part, form, is_total } => Some((column, part, form, is_total)),
+            Value::Key { part, form, is_total } if form != 0 || is_plain => {
+                Some((column, part, form, is_total))
+            }
             _ => None,
         });
         let form = keys.clone().map(|(_, _, form, _)| form).min()?;
+        let has_others =
+            keys.clone().any(|key| key.2 != form) || self.columns.contains(&Value::Computed);
         let keys = Vec::from_iter(keys.filter(|key| key.2 == form));
+        let parts = if form == 0 { self.parts } else { 1 };
         let of_part = |part: usize| keys.iter().filter(move |key| key.1 == part);
         let copy = |number: usize| {
-            let columns = (0..self.parts).map(|part| Some(of_part(part).nth(number)?.0));
+            let columns = (0..parts).map(|part| Some(of_part(part).nth(number)?.0));
             columns.collect::<Option<Vec<usize>>>()
         };
         let copies = Vec::from_iter((0..keys.len()).map_while(copy));
-        let is_total = match self.parts {
+        let is_total = match parts {
             1 => keys.iter().any(|key| key.3),
             _ => keys.iter().all(|key| key.3),
         };
-        let revealing = self.columns.iter().filter(|value| value.reveals()).count();
-        let is_enough = is_total || (self.parts == 1 && revealing == keys.len());
-        (!copies.is_empty() && is_enough).then_some(Finder { copies, form, is_total })
+        let tag = self.columns.iter().position(|value| *value == Value::Tag).zip(self.tag);
+        let is_enough = is_total || (parts == 1 && !has_others);
+        let has_tag = tag.is_some() == self.tag.is_some();
+        (is_enough && has_tag).then_some(Finder { copies, form, is_total, tag })
     }
 
     /// Returns the trace after rows were removed by one form. Another form would select others.
     pub fn found_by(&self, finder: &Finder) -> Trace {
         self.with(self.columns.iter().map(|value| match value {
+            Value::Key { form: 0, .. } if 1 < self.parts => *value,
             Value::Key { form, .. } if *form != finder.form => Value::Computed,
             other => *other,
         }))
@@ -135,48 +259,87 @@ impl Trace {
         is_measurement: bool,
         forms: &mut Forms,
     ) -> Value {
-        let mut result = Value::Other;
-        for (column, value) in self.columns.iter().enumerate() {
-            if *value == Value::Other || !expression.reads(column) {
-                continue;
-            }
-            let can_spell = self.parts == 1 && self.flow == Flow::Events;
-            let own = match (*value, expression.derivation(column)) {
-                _ if expression.is_trivial() => *value,
-                (_, Derivation::Identity { spelling: None, is_total: true }) => *value,
+        let read = Vec::from_iter((0..self.columns.len()).filter(|it| expression.reads(*it)));
+        let whole = self.chosen(expression).or_else(|| self.embedded(expression, &read, forms));
+        if let Some(value) = whole {
+            return value;
+        }
+
+        let mut values = Vec::new();
+        for column in read.into_iter().filter(|it| self.columns[*it] != Value::Other) {
+            let value = self.columns[column];
+            // A key that is spelled alike loses its rows too, and only events can bring them back.
+            let can_spell = |form: usize, spelling: &dyn Evaluate| {
+                let is_exact = self.flow == Flow::Stored && spelling.is_injective();
+                let is_whole = form == 0 || matches!(forms[form - 1], Form::Spelled(..));
+                self.parts == 1 && is_whole && (self.flow == Flow::Events || is_exact)
+            };
+            values.push(match (value, expression.derivation(column)) {
+                _ if expression.is_trivial() => return value,
+                (_, Derivation::Identity { spelling: None, is_total: true }) => value,
                 (_, Derivation::Identity { spelling: None, .. }) => value.in_some_rows(),
                 (
                     Value::Key { part, form, is_total: was_total },
                     Derivation::Identity { spelling: Some(spelling), is_total },
-                ) if can_spell => {
-                    let form = form_of(forms, form, spelling);
+                ) if can_spell(form, &*spelling) => {
+                    let form = form_of(forms, Form::Spelled(form, spelling));
                     Value::Key { part, form, is_total: was_total && is_total }
                 }
-                (Value::Key { .. }, derivation) if derivation.is_anonymous(is_measurement) => {
-                    if self.is_shared {
-                        Value::Beside
-                    } else {
-                        Value::Other
-                    }
+                (_, derivation) if !derivation.is_anonymous(is_measurement) => value.obscured(),
+                // A part of a concatenation may be the whole key.
+                _ if !is_measurement && is_embedded(value, forms) => value.obscured(),
+                (Value::Key { .. }, _) => Value::Other,
+                (Value::Shared(origin, Share::Key { .. }), _) => {
+                    let beside = Value::Shared(origin, Share::Beside);
+                    if origin.is_side() || !is_measurement { beside } else { Value::Other }
                 }
                 _ => value.obscured(),
-            };
-            result = match (result.reveals(), own.reveals()) {
-                (true, true) => Value::Computed,
-                (true, false) => result,
-                (false, _) => own,
-            };
+            });
         }
-        result
+        Value::combined(&values)
+    }
+
+    /// Returns the value of an expression that chooses among copies of the key, as `coalesce` does.
+    fn chosen(&self, expression: &dyn Evaluate) -> Option<Value> {
+        let mut values =
+            expression.choices()?.into_iter().map(|it| self.columns[it].in_some_rows());
+        let first = values.next().filter(|value| matches!(value, Value::Key { .. }))?;
+        values.all(|value| value == first).then_some(first)
+    }
+
+    /// Returns the value of a concatenation in which the key can be found.
+    fn embedded(
+        &self,
+        expression: &dyn Evaluate,
+        read: &[usize],
+        forms: &mut Forms,
+    ) -> Option<Value> {
+        let revealing = read.iter().copied().filter(|column| self.columns[*column].reveals());
+        if self.flow != Flow::Events || revealing.clone().count() != self.parts {
+            return None;
+        }
+        let column_of = |part: usize| {
+            let key = Value::Key { part, form: 0, is_total: true };
+            revealing.clone().find(|column| self.columns[*column] == key)
+        };
+        let columns = (0..self.parts).map(column_of).collect::<Option<Vec<usize>>>()?;
+        let embedding = Embedding::new(expression, &columns)?;
+        let is_total = embedding.is_total();
+        Some(Value::Key { part: 0, form: form_of(forms, Form::Embedded(embedding)), is_total })
     }
 }
 
+fn is_embedded(value: Value, forms: &[Form]) -> bool {
+    let Value::Key { form: form @ 1.., .. } = value.owned() else { return false };
+    matches!(forms[form - 1], Form::Embedded(_))
+}
+
 /// Returns the number of a form. The inputs of a union must get the same for equal expressions.
-fn form_of(forms: &mut Forms, earlier: usize, spelling: Arc<dyn Evaluate>) -> usize {
-    let text = format!("{spelling:?}");
-    let known = forms.iter().position(|it| it.0 == earlier && format!("{:?}", it.1) == text);
+fn form_of(forms: &mut Forms, form: Form) -> usize {
+    let text = format!("{form:?}");
+    let known = forms.iter().position(|it| format!("{it:?}") == text);
     1 + known.unwrap_or_else(|| {
-        forms.push((earlier, spelling));
+        forms.push(form);
         forms.len() - 1
     })
 }

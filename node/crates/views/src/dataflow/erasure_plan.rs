@@ -1,18 +1,25 @@
 //! What an erasure does to the state of one graph. [`super::erasure_trace`] decides that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice::from_ref;
 
 use alluvium_core::lineage::KeyHash;
 use arrow::array::ArrayRef;
-use arrow::error::ArrowError;
 
-use super::erasure_columns::{Finder, Forms, Value};
+use super::erasure_columns::{Finder, Form, Forms};
 use super::erasure_keys::{HashKey, key_hashes};
+use super::erasure_mentions::Mention;
 use super::erasure_replay::Route;
+use super::erasure_trace::{KEEPS_VALUES, Obstacle};
 use super::graph::NodeId;
 use super::purge::Purge;
 use super::schedule::SchedulePart;
 use crate::fold::spell;
+
+const HAS_LONG_KEY: Obstacle = "has the key within a longer text, and can find it there only if it \
+                                is an integer or a text of up to 512 bytes";
+const IS_DEFAULT: Obstacle = "has the key as the default of a lag or lead, so it cannot tell where \
+                              that shows a deleted event";
 
 /// The tasks of an erasure, and their effects.
 #[derive(Debug, Default)]
@@ -21,12 +28,20 @@ pub struct ErasurePlan {
     pub effects: BTreeSet<ErasureEffect>,
     /// True if all retained events are read again, and not only those with an erased key.
     pub rereads: bool,
+    /// The parts of the key that stay in some state, because that lacks the others.
+    pub kept_parts: BTreeSet<usize>,
     /// True if the result depends on the position of the copy.
     pub(super) is_positional: bool,
     pub(super) tasks: Vec<Task>,
     /// What the first place that stores events takes of those that come again.
     pub(super) guards: BTreeMap<Port, Guard>,
     pub(super) forms: Forms,
+    /// The values of the [tags](super::erasure_tags).
+    pub(super) tags: Vec<ArrayRef>,
+    /// The constants that functions show in the place of a key, each after its part and form.
+    pub(super) defaults: Vec<(usize, usize, ArrayRef)>,
+    /// The full joins that retract rows whose matches may be freed.
+    pub(super) full_joins: BTreeSet<NodeId>,
 }
 
 /// A way in which an erasure changes a view, or leaves it as it is.
@@ -42,6 +57,8 @@ pub enum ErasureEffect {
     Replaced,
     /// Rows of others that are final keep what they have computed, with a null for the key.
     Final,
+    /// Other rows have read the erased ones, and the rows before those are freed.
+    Neighbours,
     /// Rows with the key go from all inputs of a union.
     United,
     /// Some rows or totals of the erased events stay.
@@ -61,7 +78,16 @@ pub(super) enum Task {
     /// Deletes entries, and emits nothing.
     Purge(Purge),
     /// Changes what an operator, or the result, has stored of an input.
-    Site { node: NodeId, input: usize, action: Action },
+    Site {
+        node: NodeId,
+        input: usize,
+        action: Action,
+        /// The index of a lifetime from whose schedule no earlier operator takes the rows.
+        counted_by: Option<usize>,
+    },
+    /// [Seals](super::erasure_totals) the partitions of running totals in which an action would
+    /// change a final row. Without an action, it seals all that have a final subtotal.
+    Seal { node: NodeId, action: Option<Action>, mentions: Vec<Mention> },
     /// Retracts [single rows](super::erasure_rows) that an input has stored.
     Rows { node: NodeId, input: usize },
     /// Changes the rows in a schedule of the outlet with this index.
@@ -81,8 +107,8 @@ pub(super) enum Task {
 pub(super) enum Action {
     /// Those with an erased key are retracted.
     Retract(Finder),
-    /// Those with an erased key get nulls in its place.
-    Blank(Vec<Value>),
+    /// Those that mention an erased key get nulls in its place.
+    Blank(Vec<Mention>),
     /// All are retracted.
     Clear,
 }
@@ -109,21 +135,34 @@ impl ErasurePlan {
     /// Returns the hashes of all forms of some keys, given one array for each of their columns.
     ///
     /// # Errors
-    /// Fails if a column has a type that cannot be stored.
-    pub fn hashes(
-        &self,
-        keys: &[ArrayRef],
-        hash: HashKey,
-    ) -> Result<BTreeSet<KeyHash>, ArrowError> {
-        let mut hashes = BTreeSet::from_iter(key_hashes(keys, 0, hash)?);
+    /// Returns why one of these keys cannot be found.
+    pub fn hashes(&self, keys: &[ArrayRef], hash: HashKey) -> Result<BTreeSet<KeyHash>, Obstacle> {
+        let hashed = |key: &[ArrayRef], form| key_hashes(key, form, hash).or(Err(KEEPS_VALUES));
+        let mut hashes = BTreeSet::from_iter(hashed(keys, 0)?);
         let mut forms = vec![Vec::from_iter((0..keys[0].len()).map(|row| keys[0].slice(row, 1)))];
-        for (earlier, spelling) in &self.forms {
-            let values = forms[*earlier].iter().filter_map(|value| spell(&**spelling, value));
-            let values = Vec::from_iter(values);
+        for form in &self.forms {
+            let mut values = Vec::new();
+            match form {
+                Form::Spelled(earlier, spelling) => {
+                    values.extend(forms[*earlier].iter().filter_map(|it| spell(&**spelling, it)));
+                }
+                Form::Embedded(embedding) => {
+                    let place = (forms.len() as u16, 0);
+                    hashes.extend(embedding.hashes(keys, place, hash).ok_or(HAS_LONG_KEY)?);
+                }
+            }
             for value in &values {
-                hashes.extend(key_hashes(std::slice::from_ref(value), forms.len(), hash)?);
+                hashes.extend(hashed(from_ref(value), forms.len())?);
             }
             forms.push(values);
+        }
+
+        // An open row that shows a default would be taken for a final one that mentions the key.
+        for (part, form, default) in &self.defaults {
+            let own = hashed(from_ref(default), *form)?[0];
+            if hashes.contains(&own) || hashed(from_ref(&keys[*part]), 0)?.contains(&own) {
+                return Err(IS_DEFAULT);
+            }
         }
         Ok(hashes)
     }

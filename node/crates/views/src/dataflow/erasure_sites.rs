@@ -6,7 +6,7 @@
 //! | it has the key | task |
 //! |---|---|
 //! | in its rows or grouping keys | retract or purge those |
-//! | in rows that it shares with other events | put nulls in its place |
+//! | in rows of other events | put [nulls](super::erasure_mentions) in its place |
 //! | among the values of an aggregate | remove those values |
 //!
 //! A top N or a `max` that has forgotten the next best rows is computed again if an operator before
@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::iter::repeat_n;
 
 use super::erasure_columns::{Finder, Flow, Trace, Value};
+use super::erasure_mentions::{Origin, OriginKind};
 use super::erasure_plan::{Action, ErasureEffect, Guard, Port, Task};
 use super::erasure_replay::routes;
 use super::erasure_trace::{KEEPS_VALUES, Obstacle, Tracer};
@@ -24,40 +25,50 @@ use super::group::Group;
 use super::join::{Join, UnpairedRows};
 use super::purge::{Map, Purge};
 use super::schedule::SchedulePart;
-use super::window::{Bound, Functions, Window};
-use crate::fold::is_measurement;
 
 const HAS_FORGOTTEN: Obstacle = "keeps only the best rows or values of an input that it cannot \
                                  compute again, so it cannot replace deleted ones";
-const HAS_FREED: Obstacle = "frees its state by a watermark, and has computed rows of other keys \
-                             from the deleted events, so it cannot take those back";
+pub(super) const HAS_FREED: Obstacle = "frees its state by a watermark, and has computed rows of \
+                                        other keys from the deleted events, so it cannot take \
+                                        those back";
 const HAS_NESTED_KEY: Obstacle =
     "joins on a range and on an array or struct, so it cannot list rows";
 
 /// The trace of an output, unless the erasure ends before it.
-type Traced = Result<Option<Trace>, Obstacle>;
+pub(super) type Traced = Result<Option<Trace>, Obstacle>;
 
 impl Tracer<'_> {
-    /// Decides what happens to rows that are stored at a port. Returns `None` if they stay.
-    pub(super) fn action(&mut self, port: Port, rows: &Trace) -> Result<Option<Action>, Obstacle> {
-        if !rows.reveals() {
+    /// Decides what happens to rows that are stored at a port. Returns nothing if they stay.
+    pub(super) fn actions(&mut self, port: Port, rows: &Trace) -> Result<Vec<Action>, Obstacle> {
+        let mut actions = Vec::new();
+        if let Some(finder) = self.search(rows)? {
+            self.note(ErasureEffect::Rows, &finder);
+            self.guard(port, rows, Guard::Erased(finder.clone()));
+            actions.push(Action::Retract(finder));
+        }
+        let mentions = rows.mentions(&mut self.plan.kept_parts)?;
+        if !mentions.is_empty() {
+            // The row of an erased event has the result of a function too.
+            let mut origins = rows.columns.iter().filter_map(|value| value.origin());
+            if actions.is_empty() && !origins.all(Origin::is_side) {
+                self.plan.effects.insert(ErasureEffect::Stays);
+            }
+            actions.push(Action::Blank(mentions));
+        }
+        if actions.is_empty() {
             self.plan.effects.insert(ErasureEffect::Stays);
             self.guard(port, rows, Guard::Nothing);
+        }
+        Ok(actions)
+    }
+
+    /// Returns how to find the rows of erased events, unless they have no whole key.
+    fn search(&mut self, rows: &Trace) -> Result<Option<Finder>, Obstacle> {
+        if let Some(parts) = rows.partial_key() {
+            self.plan.kept_parts.extend(parts);
             return Ok(None);
         }
-        if rows.is_shared {
-            let is_found = |it: &Value| matches!(it, Value::Key { .. } | Value::Counters { .. });
-            let is_missed = rows.columns.contains(&Value::Computed)
-                && !rows.finder().is_some_and(|finder| finder.is_total);
-            if rows.parts != 1 || is_missed || !rows.columns.iter().any(is_found) {
-                return Err(KEEPS_VALUES);
-            }
-            return Ok(Some(Action::Blank(rows.columns.clone())));
-        }
-        let finder = rows.finder().ok_or(KEEPS_VALUES)?;
-        self.note(ErasureEffect::Rows, &finder);
-        self.guard(port, rows, Guard::Erased(finder.clone()));
-        Ok(Some(Action::Retract(finder)))
+        rows.reveals_own().then(|| rows.finder().ok_or(KEEPS_VALUES)).transpose()
     }
 
     /// Records the effects of a search.
@@ -74,8 +85,15 @@ impl Tracer<'_> {
 
     /// Adds the tasks for what an operator stores of an input, and returns the trace of those rows.
     /// `can_retract` is false if a retraction may need state that is freed.
-    fn site(&mut self, node: NodeId, input: usize, rows: &Trace, can_retract: bool) -> Traced {
-        let Some(action) = self.action(Port::Input(node, input), rows)? else { return Ok(None) };
+    pub(super) fn site(
+        &mut self,
+        node: NodeId,
+        input: usize,
+        rows: &Trace,
+        can_retract: bool,
+    ) -> Traced {
+        let actions = self.actions(Port::Input(node, input), rows)?;
+        let Some(first) = actions.first() else { return Ok(None) };
         let is_bounded = self.is_bounded[node];
         let flow = if is_bounded { Flow::Stored } else { Flow::Retracted };
         let mut purges = is_bounded && !(self.retracts && can_retract);
@@ -87,48 +105,64 @@ impl Tracer<'_> {
                 continue;
             }
             let prefix = rows.of(lifetime.keys.keys.iter().map(|key| key.0));
-            match (&action, prefix.finder()) {
+            if prefix.has_mentions() {
+                return Err(HAS_FREED);
+            }
+            match (first, prefix.finder()) {
                 (Action::Retract(own), Some(finder)) if own.form == finder.form => {
                     let map = Map::Prefixes(index);
                     self.last_tasks.push(Task::Purge(Purge { node, map, finder }));
                 }
+                // The operator's own output takes the rows out of such a schedule.
+                _ if lifetime.rows_of == node => {}
                 _ => {
                     counted_by = Some(index);
-                    purges |= prefix.reveals();
+                    purges |= prefix.reveals() && prefix.partial_key().is_none();
                 }
             }
         }
 
-        let output = match &action {
+        let output = match first {
             Action::Retract(finder) => rows.found_by(finder),
             Action::Blank(_) | Action::Clear => rows.clone(),
         };
-        self.plan.tasks.push(match action {
-            Action::Retract(finder) if purges => {
-                Task::Purge(Purge { node, map: Map::Rows { input, counted_by }, finder })
-            }
-            _ if purges => return Err(HAS_FREED),
-            action => Task::Site { node, input, action },
-        });
+        for action in actions {
+            self.plan.tasks.push(match action {
+                Action::Retract(finder) if purges => {
+                    Task::Purge(Purge { node, map: Map::Rows { input, counted_by }, finder })
+                }
+                _ if purges => return Err(HAS_FREED),
+                action => {
+                    let counted_by = counted_by.filter(|_| rows.flow == Flow::Events);
+                    Task::Site { node, input, action, counted_by }
+                }
+            });
+        }
         Ok(Some(Trace { flow, ..output }))
     }
 
     /// Empties an operator, and fills it from the state of those before it.
-    fn rebuild(&mut self, node: NodeId) -> Result<(), Obstacle> {
+    pub(super) fn rebuild(&mut self, node: NodeId) -> Result<(), Obstacle> {
         let routes = routes(self.graph, node, 0).ok_or(HAS_FORGOTTEN)?;
-        self.plan.tasks.push(Task::Site { node, input: 0, action: Action::Clear });
+        self.plan.tasks.push(Task::Site {
+            node,
+            input: 0,
+            action: Action::Clear,
+            counted_by: None,
+        });
         self.plan.tasks.extend(routes.into_iter().map(Task::Rebuild));
         Ok(())
     }
 
     /// Records that an operator loses rows or values for which it has forgotten others.
-    fn note_forgotten(&mut self, input: &Trace) {
+    pub(super) fn note_forgotten(&mut self, input: &Trace) {
         self.plan.effects.insert(ErasureEffect::Replaced);
         self.plan.rereads |= input.flow == Flow::Events;
     }
 
     pub(super) fn group(&mut self, id: NodeId, group: &Group, input: &Trace) -> Traced {
-        let keys = Trace { is_shared: false, ..input.of(0..group.key_count()) };
+        let input = &input.owned();
+        let keys = input.of(0..group.key_count());
         let finder = keys.finder();
         let is_apart = finder.as_ref().is_some_and(|finder| finder.is_total);
         let has_values = group.kept_arguments().any(|column| input.columns[column].reveals());
@@ -146,17 +180,22 @@ impl Tracer<'_> {
         }
 
         // The groups stay. Their keys may have some columns of the erased key, such as a tenant.
-        if keys.columns.contains(&Value::Computed) || (keys.reveals() && input.parts == 1) {
-            return Err(KEEPS_VALUES);
+        if keys.reveals() && keys.partial_key().is_none() {
+            // Some go too. Events that come again would need two guards for that.
+            if input.flow == Flow::Events {
+                return Err(KEEPS_VALUES);
+            }
+            self.site(id, 0, &keys, true)?;
         }
         self.values(id, group, input)?;
         if !self.is_bounded[id] {
             return Ok(None);
         }
         self.plan.effects.insert(ErasureEffect::Final);
-        let results = group.calls.iter().map(|call| call.result_of(input).in_some_rows());
-        let output = input.with(repeat_n(Value::Other, group.key_count()).chain(results));
-        Ok(Some(Trace { flow: Flow::Stored, is_shared: true, ..output }))
+        let calls = group.calls.iter().enumerate();
+        let results = calls.map(|(index, call)| call.mention_of((id, index), input, &keys));
+        let output = input.with(keys.columns.iter().copied().chain(results));
+        Ok(Some(Trace { flow: Flow::Stored, ..output }))
     }
 
     /// Adds a task for each aggregate that has the key among its values.
@@ -171,7 +210,10 @@ impl Tracer<'_> {
                 let is_stored = column < group.key_count() || kept.contains(&column);
                 if is_stored { *value } else { Value::Other }
             }));
-            let finder = stored.finder().filter(|_| call.lists_values()).ok_or(KEEPS_VALUES)?;
+            let Some(finder) = self.search(&stored)? else { continue };
+            if !call.lists_values() {
+                return Err(KEEPS_VALUES);
+            }
             self.note(ErasureEffect::Values, &finder);
             if call.forgets() {
                 self.note_forgotten(input);
@@ -183,70 +225,6 @@ impl Tracer<'_> {
         self.plan.effects.insert(ErasureEffect::Stays);
         self.guard(Port::Input(node, 0), input, Guard::Values(finders));
         Ok(())
-    }
-
-    pub(super) fn window(&mut self, id: NodeId, window: &Window, input: &Trace) -> Traced {
-        let form = input.finder().map(|finder| finder.form);
-        let partition = input.of(window.partition.keys.iter().map(|key| key.0)).finder();
-        let apart = partition.filter(|it| it.is_total && Some(it.form) == form && !input.is_shared);
-        let functions = self.function_values(id, window, input);
-        let shown = window.output.schema.fields().len() - functions.len();
-        let output = |rows: Trace| rows.with([&rows.columns[..shown], &functions].concat());
-
-        if input.flow == Flow::Retracted && !(window.forgets && apart.is_some()) {
-            if window.forgets {
-                self.rebuild(id)?;
-            }
-            return Ok(Some(output(input.clone())));
-        }
-
-        // A partition that is freed row by row cannot be computed again.
-        let mut lifetimes = self.graph.expiry.lifetimes.iter().filter(|it| it.node == id);
-        let is_whole = lifetimes.all(|it| it.keys.keys.len() <= window.partition.keys.len());
-        let Some(rows) = self.site(id, 0, input, is_whole)? else { return Ok(None) };
-        let is_purged = matches!(self.plan.tasks.last(), Some(Task::Purge(_)));
-        if let Some(finder) = apart {
-            if is_purged && matches!(window.functions, Functions::Running(_)) {
-                self.plan.tasks.push(Task::Purge(Purge { node: id, map: Map::Subtotals, finder }));
-            }
-            return Ok(Some(output(rows)));
-        }
-
-        // The rows of other keys change too.
-        if self.is_bounded[id] {
-            if is_purged || functions.contains(&Value::Computed) {
-                return Err(HAS_FREED);
-            }
-            self.plan.effects.insert(ErasureEffect::Final);
-        }
-        if window.forgets && !input.is_shared {
-            self.note_forgotten(input);
-            if window.bound == (Bound::Rows { start: 0, end: 1 }) && input.flow == Flow::Events {
-                // Only one row is shown, so a row that comes again changes nothing.
-                self.plan.guards.remove(&Port::Input(id, 0));
-            } else {
-                self.plan.is_positional = true;
-                self.plan.tasks.push(Task::ClearTally(id));
-                self.guard(Port::Input(id, 0), input, Guard::Missing);
-            }
-        }
-        Ok(Some(output(rows)))
-    }
-
-    /// Returns what each function of a window may have of the key, judging by its type.
-    fn function_values(&self, id: NodeId, window: &Window, input: &Trace) -> Vec<Value> {
-        let fields = self.graph.nodes[id].schema.fields();
-        let functions = fields[fields.len() - window.functions.count()..].iter();
-        let values = functions.map(|function| {
-            let mut read = window.rows.schema.fields().iter().zip(&input.columns);
-            let own = function.data_type();
-            let may_copy = matches!(window.functions, Functions::Others(_) | Functions::Frames(_))
-                && read.any(|(field, value)| {
-                    value.reveals() && (field.data_type() == own || !is_measurement(own))
-                });
-            if may_copy { Value::Computed } else { Value::Other }
-        });
-        values.collect()
     }
 
     /// A timer stores only the rows that the time has yet to pass.
@@ -276,35 +254,38 @@ impl Tracer<'_> {
         let has_both = sides.len() == 2;
         let is_apart =
             has_both && join_key(&sides[0]).is_some_and(|key| Some(key) == join_key(&sides[1]));
-        if sides.iter().any(|(_, rows)| rows.is_shared != first.is_shared) {
-            return Err(HAS_FREED);
+
+        // A row of the other input must outlast a pair that can no longer be retracted.
+        let is_optional = |side: usize| join.inputs[1 - side].unpaired != UnpairedRows::Never;
+        let kind = if join.is_full() { OriginKind::FullSide } else { OriginKind::Side };
+        let origin = |index| Origin { node: id, index, kind };
+        for (side, rows) in &mut sides {
+            let shares = self.is_bounded[id] && is_optional(*side) && !is_apart;
+            let mut origins = rows.columns.iter().filter_map(|value| value.origin());
+            if (shares || has_both) && origins.any(|it| it.kind == OriginKind::ScopedFunction) {
+                return Err(HAS_FREED);
+            }
+            if shares && rows.reveals_own() {
+                self.plan.effects.insert(ErasureEffect::Final);
+                rows.columns.iter_mut().for_each(|value| *value = value.shared_by(origin(*side)));
+                if join.is_full() {
+                    output.columns.fill(Value::Other.shared_by(origin(1 - *side)));
+                }
+            }
         }
 
+        let both_lose = has_both && sides.iter().all(|(_, rows)| rows.reveals_own());
         for (side, rows) in &sides {
             let input = &join.inputs[*side];
             let is_shown = join.shows_pairs || input.unpaired != UnpairedRows::Never;
-            let is_optional = join.inputs[1 - side].unpaired != UnpairedRows::Never;
             if rows.flow != Flow::Retracted {
                 output.flow = Flow::Stored;
             }
-
-            // A row of the other input must outlast a pair that can no longer be retracted.
-            let shares = self.is_bounded[id] && is_optional && !is_apart && !rows.is_shared;
-            if shares {
-                if has_both || input.unpaired != UnpairedRows::Never {
-                    return Err(HAS_FREED);
-                }
-                output.is_shared = true;
-                self.plan.effects.insert(ErasureEffect::Final);
-            }
+            let is_total = !both_lose || (is_apart && !is_optional(*side));
             let shown = &rows.columns[..if is_shown { input.width } else { 0 }];
             let start = if join.shows_pairs { side * join.inputs[0].width } else { 0 };
             for (own, value) in output.columns[start..].iter_mut().zip(shown) {
-                *own = match *value {
-                    Value::Other if shares => Value::Beside,
-                    value if has_both && (!is_apart || is_optional) => value.in_some_rows(),
-                    value => value,
-                };
+                *own = if is_total { *value } else { value.in_some_rows() };
             }
         }
         Ok(Some(output))
@@ -320,8 +301,16 @@ impl Tracer<'_> {
             return Err(HAS_NESTED_KEY);
         }
 
-        // A row whose matches are freed would be retracted as if it had had none.
-        let can_retract = input.unpaired == UnpairedRows::Never || trace.is_shared;
+        // A row whose matches are freed would be retracted as if it had had none. A full join
+        // must tell its other input of the loss, so it goes by the stored degrees instead.
+        let loses_rows = trace.finder().is_some();
+        if join.is_full() && self.is_bounded[id] {
+            if trace.has_mentions() {
+                return Err(HAS_FREED);
+            }
+            self.plan.full_joins.insert(id);
+        }
+        let can_retract = input.unpaired == UnpairedRows::Never || join.is_full() || !loses_rows;
         let Some(mut rows) = self.site(id, side, trace, can_retract)? else { return Ok(None) };
 
         // A row with a null in its join key or span is not stored, but may be shown unpaired. An
@@ -340,18 +329,19 @@ impl Tracer<'_> {
         let Some(outlet) = outlets.iter().position(|it| it.node == node) else {
             return Ok(Some(rows));
         };
-        let Some(action) = self.action(Port::Output(node), &rows)? else { return Ok(None) };
+        let actions = self.actions(Port::Output(node), &rows)?;
+        let Some(first) = actions.first() else { return Ok(None) };
         let rule = outlets[outlet].rule;
         let held = rule.holds.then_some(SchedulePart::Held);
         for part in held.into_iter().chain(rule.retention.map(|_| SchedulePart::Retained)) {
-            self.plan.tasks.push(match action.clone() {
+            self.plan.tasks.extend(actions.iter().cloned().map(|action| match action {
                 Action::Retract(finder) if !self.retracts => {
                     Task::Purge(Purge { node, map: Map::Outlet(outlet, part), finder })
                 }
                 action => Task::Outlet { outlet, part, action },
-            });
+            }));
         }
-        if let Action::Retract(finder) = &action {
+        if let Action::Retract(finder) = first {
             rows = rows.found_by(finder);
         }
         Ok(Some(Trace { flow: Flow::Stored, ..rows }))

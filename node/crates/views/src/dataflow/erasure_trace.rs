@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use alluvium_core::meta::erasures::KeyColumns;
 
 use super::erasure_columns::{Flow, Trace, Value};
+use super::erasure_mentions::Origin;
 use super::erasure_plan::{ErasureEffect, ErasurePlan, Guard, Port, Task};
 use super::erasure_replay::routes;
 use super::graph::{Graph, NodeId, Operator};
@@ -34,6 +35,8 @@ pub(super) struct Tracer<'a> {
     pub is_bounded: Vec<bool>,
     /// True if such nodes retract what they can.
     pub retracts: bool,
+    /// True if the rows of a union are told apart by a [tag](super::erasure_tags), if it has one.
+    uses_tags: bool,
     pub plan: ErasurePlan,
     /// The tasks that follow those of all nodes.
     pub last_tasks: Vec<Task>,
@@ -54,12 +57,14 @@ impl Graph {
         }));
         let is_apart =
             |plan: &ErasurePlan| plan.effects.iter().all(|it| *it == ErasureEffect::Rows);
-        match Tracer::new(self, false).run(&seeds, parts) {
+        // A tag is of no use unless all state that has the key has it too.
+        let attempt = |retracts| {
+            let tagged = Tracer { uses_tags: true, ..Tracer::new(self, retracts) };
+            tagged.run(&seeds, parts).or_else(|_| Tracer::new(self, retracts).run(&seeds, parts))
+        };
+        match attempt(false) {
             Ok(plan) if !self.has_horizon() || !plan.has_tasks() || is_apart(&plan) => Ok(plan),
-            _ => {
-                let plan = Tracer::new(self, true).run(&seeds, parts)?;
-                Ok(ErasurePlan { is_positional: true, ..plan })
-            }
+            _ => Ok(ErasurePlan { is_positional: true, ..attempt(true)? }),
         }
     }
 
@@ -72,8 +77,8 @@ impl Graph {
         Tracer::new(self, false).run(&BTreeMap::from([(source, values)]), 0).map(drop)
     }
 
-    /// Returns the other sources whose rows a union mixes with those of `sources`, before an
-    /// operator could retract them.
+    /// Returns the other sources whose rows a union or a full join mixes with those of `sources`,
+    /// before an operator could retract them.
     #[must_use]
     pub fn united_with(&self, sources: &KeyColumns) -> BTreeSet<u16> {
         let is_bounded = bounded_nodes(self);
@@ -82,7 +87,11 @@ impl Graph {
         let mut reaching: Vec<BTreeSet<u16>> = Vec::with_capacity(self.nodes.len());
         for (id, node) in self.nodes.iter().enumerate() {
             let inputs = || node.inputs.iter().map(|input| &reaching[*input]);
-            if matches!(node.operator, Operator::Union) && inputs().any(|it| has_erased(&it)) {
+            let mixes = match &node.operator {
+                Operator::Join(join) => join.is_full() && is_bounded[id],
+                operator => matches!(operator, Operator::Union),
+            };
+            if mixes && inputs().any(|it| has_erased(&it)) {
                 united.extend(inputs().filter(|it| !has_erased(it)).flatten());
             }
             let own = match &node.operator {
@@ -107,7 +116,14 @@ impl Graph {
 impl<'a> Tracer<'a> {
     fn new(graph: &'a Graph, retracts: bool) -> Tracer<'a> {
         let is_bounded = bounded_nodes(graph);
-        Tracer { graph, is_bounded, retracts, plan: ErasurePlan::default(), last_tasks: Vec::new() }
+        Tracer {
+            graph,
+            is_bounded,
+            retracts,
+            uses_tags: false,
+            plan: ErasurePlan::default(),
+            last_tasks: Vec::new(),
+        }
     }
 
     /// `seeds` has the columns of each source that have something of the key.
@@ -123,7 +139,7 @@ impl<'a> Tracer<'a> {
                 Operator::Source(source) => seeds.get(source).map(|seed| {
                     let value = |column| seed.get(&column).copied().unwrap_or(Value::Other);
                     let columns = (0..node.schema.fields().len()).map(value).collect();
-                    Trace { columns, parts, flow: Flow::Events, is_shared: false }
+                    Trace { columns, parts, flow: Flow::Events, tag: None }
                 }),
                 _ => self.through(id, &inputs)?,
             };
@@ -131,8 +147,9 @@ impl<'a> Tracer<'a> {
         }
         if let Some(result) = traces.pop().flatten().filter(|it| it.flow != Flow::Retracted) {
             let node = self.graph.nodes.len();
-            let action = self.action(Port::Input(node, 0), &result)?;
-            self.plan.tasks.extend(action.map(|action| Task::Site { node, input: 0, action }));
+            for action in self.actions(Port::Input(node, 0), &result)? {
+                self.plan.tasks.push(Task::Site { node, input: 0, action, counted_by: None });
+            }
         }
 
         // Rows are restored only once nothing more is removed.
@@ -146,6 +163,11 @@ impl<'a> Tracer<'a> {
         let Some(input) = inputs.iter().flatten().next() else { return Ok(None) };
         let node = &self.graph.nodes[id];
         let fields = node.schema.fields();
+        let is_tagged = inputs.iter().flatten().any(|it| it.tag.is_some());
+        let is_union = matches!(node.operator, Operator::Union);
+        if is_tagged && (is_union || 1 < inputs.iter().flatten().count()) {
+            return Err(MIXES_ROWS);
+        }
         Ok(Some(match &node.operator {
             Operator::Filter(_) | Operator::Gate(_) => input.clone(),
             Operator::Project(columns) => {
@@ -172,9 +194,10 @@ impl<'a> Tracer<'a> {
         }))
     }
 
-    /// After a union, the rows of all inputs look alike. All lose their rows with the key, and get
-    /// back those that can be computed again.
+    /// After a union without a tag, the rows of all inputs look alike. All lose their rows with
+    /// the key, and get back those that can be computed again.
     fn union(&mut self, id: NodeId, inputs: &[Option<Trace>]) -> Result<Trace, Obstacle> {
+        let inputs = Vec::from_iter(inputs.iter().map(|it| Some(renumbered(id, it.as_ref()?))));
         let traced = Vec::from_iter(inputs.iter().flatten());
         let first = traced[0];
         let is_alike = |column: usize| {
@@ -189,11 +212,28 @@ impl<'a> Tracer<'a> {
         }
         let mut output = first.with(columns.clone().map(|column| united_value(&traced, column)));
         let is_key = |column| matches!(output.columns[column], Value::Key { .. });
-        let mixes = columns.into_iter().any(|column| is_key(column) && !is_alike(column));
+        let mut mixes = columns.clone().any(|column| is_key(column) && !is_alike(column));
+        let mentions = |column: usize| traced.iter().any(|it| it.of([column]).has_mentions());
+        if columns.into_iter().any(|column| mentions(column) && !is_alike(column)) {
+            return Err(MIXES_ROWS);
+        }
+
+        // A tag keeps the search away from the rows of the other inputs.
+        let is_traced = Vec::from_iter(inputs.iter().map(Option::is_some));
+        if mixes
+            && self.uses_tags
+            && traced.iter().all(|it| it.columns == first.columns)
+            && let Some((column, value)) = self.graph.tag(id, &is_traced)
+        {
+            output.columns[column] = Value::Tag;
+            output.tag = Some(self.plan.tags.len());
+            self.plan.tags.push(value);
+            mixes = false;
+        }
 
         // Unless all inputs have events, those are filtered here when they come again.
         if traced.iter().any(|it| it.flow != Flow::Events) {
-            if mixes || traced.iter().any(|it| it.is_shared != first.is_shared) {
+            if mixes {
                 return Err(MIXES_ROWS);
             }
             for (input, trace) in inputs.iter().enumerate() {
@@ -219,6 +259,15 @@ impl<'a> Tracer<'a> {
             self.plan.guards.insert(port, guard);
         }
     }
+}
+
+/// Names each origin in an input of a union by its first column, so that the inputs can agree.
+fn renumbered(union: NodeId, input: &Trace) -> Trace {
+    input.with(input.columns.iter().map(|value| {
+        let Value::Shared(origin, share) = *value else { return *value };
+        let index = input.columns.iter().take_while(|it| it.origin() != Some(origin)).count();
+        Value::Shared(Origin { node: union, index, ..origin }, share)
+    }))
 }
 
 /// Returns what a column of a union has of the key.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray, new_null_array};
+use arrow::array::{ArrayRef, BooleanArray, StringViewArray, new_null_array};
 use arrow::datatypes::SchemaRef;
 
 use super::calls::{Call, Method};
@@ -11,6 +11,8 @@ use super::codec::{KeyCodec, ascending};
 use super::context::StepError;
 use super::erasure::Entry;
 use super::erasure_columns::{Trace, Value};
+use super::erasure_mentions::{Origin, Share};
+use super::graph::NodeId;
 use super::group::{self, Group};
 use super::state::{Copies, StorageError};
 use crate::aggregate::retractable::Totals;
@@ -20,7 +22,7 @@ impl Call {
     /// Returns true if [`Group::stored_values`] can list the values.
     pub(super) fn lists_values(&self) -> bool {
         let has_values = match self.method {
-            Method::Totals => self.call.distinct,
+            Method::Totals => self.call.distinct || self.has_classes(),
             Method::Folded => matches!(self.call.aggregate, Aggregate::Min | Aggregate::Max),
             Method::First { .. } | Method::Recomputed => true,
         };
@@ -41,9 +43,22 @@ impl Call {
             {
                 value
             }
-            (FrequentItems { .. }, Value::Key { form, .. }) => Value::Counters { form },
             (FrequentItems { .. } | Model(_), _) => Value::Computed,
             _ => Value::Other,
+        }
+    }
+
+    /// Like [`Call::result_of`], for a group that stays and has these `keys`.
+    pub(super) fn mention_of(&self, place: (NodeId, usize), input: &Trace, keys: &Trace) -> Value {
+        let result = self.result_of(input);
+        let origin = Origin::of_function(place.0, place.1, result, keys);
+        match (&self.call.aggregate, input.of(self.kept_arguments()).columns.first()) {
+            (Aggregate::FrequentItems { .. }, Some(&Value::Key { form, .. }))
+                if self.call.output == AggregateMode::Values =>
+            {
+                Value::Shared(origin, Share::Counters { form })
+            }
+            _ => result.as_result_of(origin),
         }
     }
 
@@ -69,10 +84,11 @@ impl Call {
 impl Group {
     /// Returns the map that has the values of a call.
     pub(super) fn part_of(&self, call: usize) -> u16 {
-        if self.calls[call].method == Method::Folded { 0 } else { 1 + call as u16 }
+        let own = &self.calls[call];
+        if own.method == Method::Folded || own.has_classes() { 0 } else { 1 + call as u16 }
     }
 
-    /// Returns a row of `input` for each entry of that map, with the keys of its group and the
+    /// Returns a row of `input` for each value in that map, with the keys of its group and the
     /// arguments of the call. The other columns are null.
     pub(super) fn stored_values(
         &self,
@@ -81,10 +97,14 @@ impl Group {
         entries: &[Entry],
     ) -> Result<Changes, StepError> {
         let call = &self.calls[index];
+        let classes = call.has_classes().then(|| self.classes(index, entries)).transpose()?;
+        let entries = classes.as_ref().map_or(entries, |(groups, _)| groups);
         let mut columns = null_columns(input, entries.len());
         let mut order = ascending(0..self.key_count());
         let mut weights = vec![1; entries.len()];
-        if call.method == Method::Folded {
+        if let Some((_, labels)) = &classes {
+            columns[call.arguments.start] = Arc::clone(labels);
+        } else if call.method == Method::Folded {
             columns[call.arguments.start] = self.folded_values(index, entries)?;
         } else {
             let arguments = call.values.all.keys.iter();
@@ -105,15 +125,39 @@ impl Group {
 
     /// Returns the result of a folded call for each entry of a group.
     fn folded_values(&self, index: usize, entries: &[Entry]) -> Result<ArrayRef, StepError> {
-        let malformed = || StorageError("the entry of a group is malformed".into());
-        let stored = entries.iter().map(|(_, entry)| group::inline_states(entry));
-        let mut stored = stored.collect::<Option<Vec<_>>>().ok_or_else(malformed)?;
-        let mut states = None;
-        for call in &self.calls[..=index] {
-            states = call.take_inline(&mut stored)?;
-        }
+        let states = self.calls[index].take_inline(&mut self.inline_from(index, entries)?)?;
         Ok(states.ok_or_else(malformed)?.finish(&Vec::from_iter(0..entries.len() as u32))?)
     }
+
+    /// Returns the key of its group and the label for each class of a classifier.
+    fn classes(
+        &self,
+        index: usize,
+        entries: &[Entry],
+    ) -> Result<(Vec<Entry>, ArrayRef), StepError> {
+        let totals = Totals::read(&self.calls[index].call, &mut self.inline_from(index, entries)?)?;
+        let groups = totals.labels().map(|(slot, _)| (entries[slot].0.clone(), Vec::new()));
+        let labels = StringViewArray::from_iter_values(totals.labels().map(|(_, label)| label));
+        Ok((groups.collect(), Arc::new(labels)))
+    }
+
+    /// Returns the inline states of each entry, from that of one call on.
+    fn inline_from<'a>(
+        &self,
+        call: usize,
+        entries: &'a [Entry],
+    ) -> Result<Vec<&'a [u8]>, StepError> {
+        let stored = entries.iter().map(|(_, entry)| group::inline_states(entry));
+        let mut stored = stored.collect::<Option<Vec<_>>>().ok_or_else(malformed)?;
+        for earlier in &self.calls[..call] {
+            earlier.take_inline(&mut stored)?;
+        }
+        Ok(stored)
+    }
+}
+
+fn malformed() -> StorageError {
+    StorageError("the entry of a group is malformed".into())
 }
 
 /// Returns the columns of rows that have only nulls.

@@ -60,6 +60,11 @@ pub(super) struct Expiring<'a> {
 }
 
 impl Expiry {
+    /// See [`Lifetime::order_lag`].
+    pub(super) fn order_lag(&self, node: NodeId) -> Option<i64> {
+        self.lifetimes.iter().find(|lifetime| lifetime.node == node)?.order_lag
+    }
+
     /// See [`super::Graph::description`]. It is empty for a graph without a horizon.
     pub(super) fn description(&self) -> String {
         let lifetimes = self.lifetimes.iter().map(Lifetime::description);

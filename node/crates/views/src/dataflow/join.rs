@@ -184,6 +184,11 @@ impl Join {
             .all(|input| matches!(input.unpaired, UnpairedRows::Never | UnpairedRows::Matched))
     }
 
+    /// Returns true for a full outer join.
+    pub(super) fn is_full(&self) -> bool {
+        self.inputs.iter().all(|input| input.unpaired == UnpairedRows::Unmatched)
+    }
+
     /// Applies the changes of both inputs, and returns those of the result. `changes` and `spaces`
     /// are indexed by *side*: 0 is the left input, and 1 the right one.
     pub(super) fn apply(
@@ -411,6 +416,10 @@ impl Join {
             context.quarantine(reason, weights[*row]);
         }
 
+        let stored = context.lacks_matches.then(|| stored_degrees(changed, degrees, space));
+        let stored = stored.transpose()?;
+        let degrees = stored.as_deref().unwrap_or(degrees);
+
         // A row that cannot match is not stored. Spans change the order of the others.
         let keeps_degree = self.inputs[side].unpaired != UnpairedRows::Never;
         let entries = changed.entry_keys().map(|(row, key)| {
@@ -530,6 +539,21 @@ fn read(
     let candidates = Candidates::read(changed, other, &extent)?;
     context.spend(candidates.bytes)?;
     Ok(candidates)
+}
+
+/// Replaces the degrees of retracted rows by the stored ones, which also count freed matches.
+fn stored_degrees(
+    changed: &ChangedRows,
+    degrees: &[i64],
+    space: &Space<'_>,
+) -> Result<Vec<i64>, StepError> {
+    let mut degrees = degrees.to_vec();
+    for (row, key) in changed.entry_keys().filter(|it| changed.sorted.changes.weights[it.0] < 0) {
+        if let Some(value) = &space.get(&[&key])?[0] {
+            degrees[row] = Copies::decode(value).note;
+        }
+    }
+    Ok(degrees)
 }
 
 /// Concatenates parts of the result. The pairs still have the fields of the inputs.

@@ -14,10 +14,12 @@ use arrow::error::ArrowError;
 use super::band::{SPAN_BYTES, Span};
 use super::changes::{Changes, canonical};
 use super::codec::{KeyCodec, SortKey, ascending};
+use super::context::StepError;
 use super::fingerprint::keys_text;
 use super::graph::{Graph, NodeId, Operator};
+use super::progress::Progress;
 use super::schedule::{Due, Schedule, SchedulePart};
-use super::state::{ENTRY_OVERHEAD, Space, StorageError};
+use super::state::{ENTRY_OVERHEAD, Space, StorageError, Stored, Writes};
 use super::step::spaces_of;
 use super::window::Window;
 
@@ -33,6 +35,8 @@ pub struct Lifetime {
     end: End,
     /// An entry is due this many microseconds after its end.
     lag: i64,
+    /// For a window that is freed row by row, the lag of the time by which it is sorted.
+    pub(super) order_lag: Option<i64>,
 }
 
 /// The place at which a row has the time that ends its entries.
@@ -73,7 +77,14 @@ impl Lifetime {
         end: End,
         lag: i64,
     ) -> Result<Lifetime, ArrowError> {
-        Ok(Lifetime { node, rows_of, keys: KeyCodec::new(schema, ascending(keys))?, end, lag })
+        Ok(Lifetime {
+            node,
+            rows_of,
+            keys: KeyCodec::new(schema, ascending(keys))?,
+            end,
+            lag,
+            order_lag: None,
+        })
     }
 
     /// Like [`Lifetime::new`], for the rows of a window that is sorted by `time`.
@@ -91,7 +102,7 @@ impl Lifetime {
         let mut keys = ascending(partition);
         keys.push(time);
         let keys = KeyCodec::new(schema, keys)?;
-        Ok(Lifetime { node, rows_of, keys, end: End::Order(time.0), lag })
+        Ok(Lifetime { node, rows_of, keys, end: End::Order(time.0), lag, order_lag: Some(lag) })
     }
 
     /// Frees each row of a window `gap` microseconds after its own time, instead of when it is
@@ -173,12 +184,32 @@ impl Lifetime {
         Ok(())
     }
 
+    /// Applies the retractions of an erasure to the schedule, unless a sweep has taken their rows.
+    pub(super) fn unschedule(
+        &self,
+        graph: &Graph,
+        erased: &Changes,
+        stored: &dyn Stored,
+        progress: &mut Progress,
+        writes: &mut Writes,
+    ) -> Result<(), StepError> {
+        let waits = |end: i64| progress.marks.horizon <= Some(Time(end.saturating_add(self.lag)));
+        let ends = (0..).zip(self.ends(graph, &erased.rows));
+        let rows = Vec::from_iter(ends.filter_map(|(row, end)| waits(end?.0).then_some(row)));
+        let mut schedule = Schedule::new(stored, self.node, self.schedule_part(), None);
+        self.schedule(graph, &erased.take(&rows)?, None, &mut schedule)?;
+        schedule.store()?;
+        schedule.finish(writes, &mut progress.usage);
+        Ok(())
+    }
+
     /// Returns the columns of the prefixes in some items of the schedule.
     pub(super) fn decode<'a>(
         &self,
         items: impl Iterator<Item = &'a [u8]>,
     ) -> Result<Vec<ArrayRef>, ArrowError> {
-        let span_bytes = if matches!(self.end, End::Span { .. }) { SPAN_BYTES } else { 0 };
+        let has_span = matches!(self.end, End::Span { .. } | End::Match(_));
+        let span_bytes = if has_span { SPAN_BYTES } else { 0 };
         self.keys.decode(items.map(|item| &item[..item.len() - span_bytes]))
     }
 

@@ -32,8 +32,9 @@
 //! 6. `key_widths` finds state that older releases have falsified.
 //! 7. `watermark` lets late events expire, and `expiry` (with `lifetime`, `trim`, `outlet` and
 //!    `schedule`) acts on what no other event can change.
-//! 8. `erasure_trace` (with `erasure_columns` and `erasure_sites`) makes an `erasure_plan` for
-//!    deleted events. `erasure` runs it, with its other modules, `purge` and `encoded_length`.
+//! 8. `erasure_trace` (with `erasure_columns`, `erasure_sites`, `erasure_windows` and
+//!    `erasure_tags`) makes an `erasure_plan` for deleted events. `erasure` runs it, with
+//!    its other modules, `purge` and `encoded_length`.
 //! 9. `succession` derives the state of a graph from one with which it shares its first nodes.
 //! 10. `links` ties a copy to others: a view supplies its changes in a `journal`, and a table its
 //!     `replaced` rows. `fold` passes on the groups of a fold.
@@ -50,14 +51,19 @@ mod deferred;
 mod encoded_length;
 mod erasure;
 mod erasure_columns;
+mod erasure_frames;
 mod erasure_keys;
+mod erasure_mentions;
 mod erasure_plan;
 mod erasure_replay;
 mod erasure_restore;
 mod erasure_rows;
 mod erasure_sites;
+mod erasure_tags;
+mod erasure_totals;
 mod erasure_trace;
 mod erasure_values;
+mod erasure_windows;
 mod expiry;
 mod fingerprint;
 mod fold;

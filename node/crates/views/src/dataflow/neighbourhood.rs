@@ -60,6 +60,7 @@ struct Entry {
     row: Vec<u8>,
     old_count: i64,
     copies: Copies,
+    is_reported: bool,
 }
 
 /// One version of a neighbourhood, as the functions see it.
@@ -85,6 +86,19 @@ impl Frames {
         space: &mut Space<'_>,
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
+        self.apply_reporting(window, changes, |_, _| true, space, context)
+    }
+
+    /// Like [`Frames::apply`]. A row has the weight zero unless `is_reported` is true for its
+    /// partition and its encoding.
+    pub(super) fn apply_reporting(
+        &self,
+        window: &Window,
+        changes: &[Change<'_>],
+        is_reported: impl Fn(&[u8], &[u8]) -> bool,
+        space: &mut Space<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
         // Read the neighbourhoods. They ascend, so one cursor serves all forward scans.
         let mut neighbourhoods = Vec::new();
         let mut cursor = space.cursor(changes[changes.len() - 1].partition);
@@ -94,6 +108,9 @@ impl Frames {
                 near.read_before(space, first)?;
                 let taken = near.read_onwards(&mut cursor, rest)?;
                 context.spend_on_group(near.bytes)?;
+                for entry in &mut near.entries {
+                    entry.is_reported = is_reported(first.partition, &entry.row);
+                }
                 neighbourhoods.push(near);
                 rest = &rest[taken..];
             }
@@ -117,7 +134,7 @@ impl Frames {
         // Store the changed rows, whose old counts are known.
         let entries = neighbourhoods.into_iter().flat_map(|near| near.entries);
         let changed = entries.filter(|entry| entry.copies.count != entry.old_count);
-        space.update(changed.map(|Entry { row, old_count, copies }| CopiesUpdate {
+        space.update(changed.map(|Entry { row, old_count, copies, .. }| CopiesUpdate {
             key: row,
             old_count,
             copies,
@@ -238,7 +255,7 @@ impl Neighbourhood {
     fn push(&mut self, row: &[u8], old_count: i64, copies: Copies) -> ControlFlow<()> {
         let expanded = self.expanded(old_count).saturating_add(self.expanded(copies.count));
         self.bytes = self.bytes.saturating_add(copy_bytes(row).saturating_mul(expanded as usize));
-        self.entries.push(Entry { row: row.to_vec(), old_count, copies });
+        self.entries.push(Entry { row: row.to_vec(), old_count, copies, is_reported: true });
         if self.bytes_max < self.bytes { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
@@ -256,7 +273,7 @@ impl Neighbourhood {
                     let stands_for_others = copy == self.reach.before.rows;
                     let others = if stands_for_others { count - expanded as i64 } else { 0 };
                     version.indexes.push(index);
-                    version.weights.push(sign * (1 + others));
+                    version.weights.push(if entry.is_reported { sign * (1 + others) } else { 0 });
                 }
             }
         }

@@ -13,11 +13,11 @@ use super::erasure::{Entry, decode, remove_groups};
 use super::erasure_columns::Finder;
 use super::graph::{Graph, NodeId, Operator};
 use super::progress::Progress;
-use super::schedule::{Schedule, SchedulePart, item_of};
+use super::schedule::{SchedulePart, item_of};
 use super::state::{Copies, Space, Stored, Writes};
 
 /// The map of a window that has the subtotals of its running totals.
-const SUBTOTALS_PART: u16 = 1;
+pub(super) const SUBTOTALS_PART: u16 = 1;
 
 /// A map from which entries are purged.
 #[derive(Clone, Debug)]
@@ -115,10 +115,13 @@ impl Purge {
             let lifetime = &graph.expiry.lifetimes[lifetime];
             let rows = decode(graph, self.node, input, entries)?;
             let weights = entries.iter().map(|(_, value)| -Copies::decode(value).count).collect();
-            let mut schedule = Schedule::new(stored, self.node, lifetime.schedule_part(), None);
-            lifetime.schedule(graph, &Changes { rows, weights }, None, &mut schedule)?;
-            schedule.store()?;
-            schedule.finish(&mut writes, &mut progress.usage);
+            lifetime.unschedule(
+                graph,
+                &Changes { rows, weights },
+                stored,
+                progress,
+                &mut writes,
+            )?;
         }
         Ok((writes, entries.len()))
     }

@@ -31,7 +31,7 @@ use super::context::{Context, StepError};
 use super::pass::{Pass, PassEnd};
 use super::state::{CopiesUpdate, Space, StorageError, after};
 use super::window::{Change, Version, Window, by_partition};
-use crate::fold::EvaluateError;
+use crate::fold::{Evaluate, EvaluateError};
 
 /// The fewest rows from one subtotal to the next.
 const SPACING: usize = 32;
@@ -42,6 +42,9 @@ const VERSION: u8 = 1;
 pub trait RunningTotal: Send + Sync + Debug {
     /// Returns the columns of its state.
     fn state_fields(&self) -> &[FieldRef];
+
+    /// Returns its argument, if its value and its state are those of one row, as for `max`.
+    fn chosen_argument(&self) -> Option<&dyn Evaluate>;
 
     /// Goes on from a state over the next rows, whose groups of peers have these lengths. Returns
     /// the value of each row, and the state after the last. A state has one row.
@@ -68,16 +71,16 @@ pub struct RunningTotals {
 }
 
 /// The state of all functions after the rows whose keys begin with `key`.
-struct Subtotal {
-    key: Vec<u8>,
-    state: Vec<ArrayRef>,
+pub(super) struct Subtotal {
+    pub key: Vec<u8>,
+    pub state: Vec<ArrayRef>,
 }
 
 /// The output for one version of a partition from some subtotal on, and the subtotals within it.
 #[derive(Default)]
-struct Evaluated {
-    parts: Vec<Changes>,
-    subtotals: Vec<Subtotal>,
+pub(super) struct Evaluated {
+    pub parts: Vec<Changes>,
+    pub subtotals: Vec<Subtotal>,
     /// The reason to quarantine the rows that follow `parts`, and their number.
     failure: Option<(String, usize)>,
 }
@@ -124,9 +127,8 @@ impl RunningTotals {
             spaces[1].set(key, Some(bytes), None);
         }
         if context.writes_subtotals() {
-            for Subtotal { key, state } in effects.subtotals {
-                let state = self.states.all.encode(&conform(&self.states.schema, state, 1)?)?;
-                spaces[1].set(key, None, Some([&[VERSION][..], state.get(0)].concat()));
+            for subtotal in effects.subtotals {
+                self.store(subtotal, &mut spaces[1])?;
             }
         }
         Ok(Changes::concat(&window.output.schema, effects.parts)?)
@@ -144,12 +146,27 @@ impl RunningTotals {
             found = Some((key.to_vec(), value.to_vec()));
             ControlFlow::Break(())
         })?;
-        let Some((key, value)) = found else { return Ok(None) };
+        found.map(|(key, value)| self.subtotal(key, &value)).transpose()
+    }
+
+    /// Stores a subtotal whose key has no entry.
+    pub(super) fn store(
+        &self,
+        subtotal: Subtotal,
+        space: &mut Space<'_>,
+    ) -> Result<(), ArrowError> {
+        let state = self.states.all.encode(&conform(&self.states.schema, subtotal.state, 1)?)?;
+        space.set(subtotal.key, None, Some([&[VERSION][..], state.get(0)].concat()));
+        Ok(())
+    }
+
+    /// Decodes the entry of a subtotal.
+    pub(super) fn subtotal(&self, key: Vec<u8>, value: &[u8]) -> Result<Subtotal, StepError> {
         let Some(state) = value.strip_prefix(&[VERSION]) else {
             return Err(StorageError("a subtotal has an unknown version".into()).into());
         };
         let state = self.states.decode([state])?.columns().to_vec();
-        Ok(Some(Subtotal { key, state }))
+        Ok(Subtotal { key, state })
     }
 
     /// Evaluates both versions of one partition after `start`, or from its first row on. Returns
@@ -206,7 +223,7 @@ impl RunningTotals {
     }
 
     /// Evaluates the rows that follow `start`, or returns the reason to quarantine them.
-    fn evaluate(
+    pub(super) fn evaluate(
         &self,
         window: &Window,
         rows: &RecordBatch,
@@ -258,7 +275,7 @@ impl RunningTotals {
     }
 
     /// Like [`RunningTotal::resume`], for all functions. Returns their values and their states.
-    fn resume(
+    pub(super) fn resume(
         &self,
         state: Option<&[ArrayRef]>,
         rows: &RecordBatch,

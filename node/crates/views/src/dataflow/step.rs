@@ -87,6 +87,11 @@ impl<'a> Purpose<'a> {
         if let Purpose::Erase(revision) = self { Some(revision) } else { None }
     }
 
+    /// See [`Context::lacks_matches`].
+    fn lacks_matches(self, node: NodeId) -> bool {
+        self.revision().is_some_and(|it| it.eraser.plan.full_joins.contains(&node))
+    }
+
     /// Returns the erasure, if the rows of the step come again.
     fn restorer(self) -> Option<&'a Eraser> {
         self.revision().filter(|it| it.is_restoring).map(|it| it.eraser)
@@ -199,6 +204,7 @@ pub(super) fn step_with(
         let mut spaces: Vec<Space<'_>> =
             (0..spaces_of(node)).map(|part| Space::new(stored, id, part)).collect();
         let mut deferred = Deferred::new(stored, id);
+        context.lacks_matches = purpose.lacks_matches(id.into());
         let mut output = match &node.operator {
             Operator::Source(_) if events.is_empty() => Changes::none(&node.schema),
             Operator::Input => purpose.input(id, node),

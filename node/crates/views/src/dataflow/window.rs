@@ -381,7 +381,7 @@ impl Keys {
         Change { partition: self.partitions.get(index), row, copies }
     }
 
-    fn changes<'a>(&'a self, sorted: &'a SortedChanges) -> Vec<Change<'a>> {
+    pub fn changes<'a>(&'a self, sorted: &'a SortedChanges) -> Vec<Change<'a>> {
         let weights = sorted.changes.weights.iter().enumerate();
         weights.map(|(index, weight)| self.change(index, sorted.bytes(index), *weight)).collect()
     }

@@ -8,6 +8,7 @@ use alluvium_core::view::ViewOptions;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
+use super::concatenation::Operand;
 use super::derivation::Derivation;
 use super::error::DefinitionError;
 use super::layout::Layout;
@@ -37,6 +38,21 @@ pub trait Evaluate: Send + Sync + Debug {
     fn derivation(&self, column: usize) -> Derivation {
         let _ = column;
         Derivation::Unknown
+    }
+
+    /// Returns true if a [spelling](Derivation) is known to give no two keys the same value.
+    fn is_injective(&self) -> bool {
+        false
+    }
+
+    /// Returns the operands, if the expression is known to concatenate texts.
+    fn operands(&self) -> Option<Vec<Operand>> {
+        None
+    }
+
+    /// Returns some input columns, if the value is known to be null or that of one of them.
+    fn choices(&self) -> Option<Vec<usize>> {
+        None
     }
 
     /// Returns some values, if the expression is known to be true only where the input column with

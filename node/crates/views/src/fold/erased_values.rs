@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use alluvium_core::lineage::{ErasedKeys, KeyHash};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
-use arrow::compute::and;
+use arrow::compute::{and, cast};
 
+use super::concatenation::Concatenation;
 use super::definition::{AggregateColumn, Definition, Evaluate, EvaluateError};
 use super::error::{CorruptState, FoldError};
 use super::inherit::{HashKey, KeyHasher, Never, failed};
@@ -18,6 +19,7 @@ use crate::group::{KeyCodec, KeyColumn, KeyError};
 /// The values that the aggregates of one fold lose.
 #[derive(Debug)]
 pub(super) struct ErasedValues {
+    definition: Arc<Definition>,
     hasher: KeyHasher,
     keys: ErasedKeys,
 }
@@ -72,7 +74,7 @@ impl ErasedValues {
             return Err(CorruptState::OTHER_DEFINITION);
         }
         let hasher = KeyHasher::new(Arc::clone(definition), keys, hash)?;
-        Ok(ErasedValues { hasher, keys: keys.clone() })
+        Ok(ErasedValues { definition: Arc::clone(definition), hasher, keys: keys.clone() })
     }
 
     /// Appends the state of an aggregate without the erased values. `scratch` is of that aggregate.
@@ -155,9 +157,17 @@ impl ErasedValues {
         groups: &[KeyHash],
         place: (u16, u16),
         values: &ArrayRef,
-    ) -> Result<Vec<bool>, KeyError> {
-        let hashes = value_hashes(groups, place, values, self.hasher.hash)?;
-        Ok(hashes.iter().map(|hash| self.keys.hashes.contains(hash)).collect())
+    ) -> Result<Vec<bool>, EvaluateError> {
+        let is_erased = |hash: &KeyHash| self.keys.hashes.contains(hash);
+        let column = &self.definition.aggregates[usize::from(place.0)];
+        if let Some(whole) = Concatenation::of(&*column.arguments[usize::from(place.1)]) {
+            return whole.find(values, place, self.hasher.hash, is_erased).map_err(failed);
+        }
+
+        // A classifier stores its labels as texts, whatever their type is.
+        let values = cast(values, &column.call.arguments[usize::from(place.1)]).map_err(failed)?;
+        let hashes = value_hashes(groups, place, &values, self.hasher.hash).map_err(failed)?;
+        Ok(hashes.iter().map(is_erased).collect())
     }
 
     fn places(&self, aggregate: usize) -> impl Iterator<Item = (u16, u16)> {
@@ -169,7 +179,7 @@ impl Evaluate for HasErasedValue {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
         let groups = self.erased.hasher.of_events(rows)?;
         let values = self.column.arguments[usize::from(self.place.1)].evaluate(rows)?;
-        let is_erased = self.erased.are_erased(&groups, self.place, &values).map_err(failed)?;
+        let is_erased = self.erased.are_erased(&groups, self.place, &values)?;
         let is_erased = BooleanArray::from(is_erased);
 
         let Some(filter) = &self.column.filter else { return Ok(Arc::new(is_erased)) };

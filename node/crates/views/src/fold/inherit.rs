@@ -13,6 +13,7 @@ use alluvium_core::view::OnError;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::{and, cast};
 
+use super::concatenation::Concatenation;
 use super::definition::{Definition, Evaluate, EvaluateError};
 use super::erased_values::ErasedValues;
 use super::error::{CorruptState, DefinitionError, FoldError};
@@ -67,12 +68,16 @@ impl KeyHasher {
         Ok((self.hash)(&encoded))
     }
 
+    /// Returns the grouping key at a position of the encoding.
+    fn expression(&self, place: usize) -> &dyn Evaluate {
+        &*self.layout.definition.groups[self.layout.order[place]].expression
+    }
+
     /// Hashes the keys of each event.
     pub(super) fn of_events(&self, rows: &RecordBatch) -> Result<Vec<KeyHash>, EvaluateError> {
-        let layout = &self.layout;
         let mut values = Vec::new();
         for place in &self.places {
-            values.push(layout.definition.groups[layout.order[*place]].expression.evaluate(rows)?);
+            values.push(self.expression(*place).evaluate(rows)?);
         }
         (0..rows.num_rows()).map(|row| self.of_row(&values, row)).collect()
     }
@@ -127,7 +132,7 @@ impl Conversion {
                     erased_values = Some(Arc::new(ErasedValues::new(&definition, erased, hash)?));
                 } else if !erased.hashes.is_empty() {
                     let hasher = KeyHasher::new(Arc::clone(&definition), erased, hash)?;
-                    erased_groups = Some(Arc::new(ErasedGroups { hasher, keys: erased.clone() }));
+                    erased_groups = Some(Arc::new(ErasedGroups::new(hasher, erased.clone())));
                 }
                 (0..definition.aggregates.len()).map(Some).collect()
             }
@@ -233,8 +238,7 @@ impl Conversion {
     }
 
     fn is_erased(&self, key: &[u8]) -> Result<bool, FoldError> {
-        let Some(erased) = &self.erased else { return Ok(false) };
-        Ok(erased.keys.hashes.contains(&erased.hasher.of_key(key)?))
+        self.erased.as_ref().map_or(Ok(false), |erased| erased.has_key(key))
     }
 
     /// Begins the replay at `from`, once all groups are converted and stored. `former_row` is the
@@ -322,14 +326,49 @@ impl Replay {
 struct ErasedGroups {
     hasher: KeyHasher,
     keys: ErasedKeys,
+    /// Set if the only hashed grouping key has the erased keys within a longer text.
+    concatenation: Option<Concatenation>,
+}
+
+impl ErasedGroups {
+    fn new(hasher: KeyHasher, keys: ErasedKeys) -> ErasedGroups {
+        let concatenation = match hasher.places[..] {
+            [place] => Concatenation::of(hasher.expression(place)),
+            _ => None,
+        };
+        ErasedGroups { hasher, keys, concatenation }
+    }
+
+    /// Returns true if the encoded key at the start of `key` is that of an erased group.
+    fn has_key(&self, key: &[u8]) -> Result<bool, FoldError> {
+        let Some(concatenation) = &self.concatenation else {
+            return Ok(self.keys.hashes.contains(&self.hasher.of_key(key)?));
+        };
+        let Layout { codec, order, .. } = &*self.hasher.layout;
+        let values = codec.decode([&key[..codec.prefix_len(key, order.len())?]].into_iter())?;
+        let found = self.find(concatenation, &values[self.hasher.places[0]]);
+        Ok(found.map_err(|error| FoldError::Damaged { reason: error.reason })?[0])
+    }
+
+    /// Returns for each event whether its group is erased.
+    fn has_events(&self, rows: &RecordBatch) -> Result<Vec<bool>, EvaluateError> {
+        if let Some(concatenation) = &self.concatenation {
+            let texts = self.hasher.expression(self.hasher.places[0]).evaluate(rows)?;
+            return self.find(concatenation, &texts);
+        }
+        Ok(self.hasher.of_events(rows)?.iter().map(|it| self.keys.hashes.contains(it)).collect())
+    }
+
+    fn find(&self, whole: &Concatenation, texts: &ArrayRef) -> Result<Vec<bool>, EvaluateError> {
+        let is_erased = |hash: &KeyHash| self.keys.hashes.contains(hash);
+        whole.find(texts, (0, 0), self.hasher.hash, is_erased).map_err(failed)
+    }
 }
 
 impl Evaluate for ErasedGroups {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
         let layout = &self.hasher.layout;
-        let hashes = self.hasher.of_events(rows)?;
-        let is_erased = Vec::from_iter(hashes.iter().map(|hash| self.keys.hashes.contains(hash)));
-        let is_erased = BooleanArray::from(is_erased);
+        let is_erased = BooleanArray::from(self.has_events(rows)?);
 
         let Some(filter) = &layout.definition.filter else { return Ok(Arc::new(is_erased)) };
         let passes = filter.evaluate(rows)?;

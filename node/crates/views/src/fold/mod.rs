@@ -18,6 +18,7 @@ mod ahead;
 mod apply;
 mod assemble;
 mod checkpoint;
+mod concatenation;
 mod definition;
 mod derivation;
 mod erased_values;
@@ -41,6 +42,7 @@ pub(crate) mod watermark;
 #[cfg(test)]
 mod tests;
 
+pub use concatenation::{Embedding, Operand};
 pub use definition::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
 };

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use alluvium_base::crypto::sha256;
 use alluvium_core::ids::{StreamId, ViewId};
-use alluvium_core::lineage::ERASED_KEYS_MAX;
+use alluvium_core::lineage::{ERASED_KEYS_MAX, KeyHash};
 use alluvium_core::meta::erasures::{Erasure as ViewErasure, KeyColumns};
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::schema::DeletedEvents;
@@ -21,11 +21,13 @@ use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{ErasureEffect, ErasurePlan, Obstacle, Operator};
 use alluvium_views::fold::is_measurement;
+use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 
 use super::deleted_rows;
 use super::erasure::{Condition, Erasure, NamedKeys, refusal, too_many_keys};
 use super::fold_erasure::spelling_notice;
+use super::unsearchable::{narrowed, parts_notice, skip};
 use crate::context::Context;
 use crate::host::Freshness;
 
@@ -48,6 +50,10 @@ struct Effect {
     erased: KeyColumns,
     /// How they lose them.
     plan: ErasurePlan,
+    /// The hashes of all forms of the keys.
+    hashes: BTreeSet<KeyHash>,
+    /// The columns of the condition that stay in some state, because that lacks the others.
+    kept: BTreeSet<String>,
     /// The other streams whose sources are among those, because of a union.
     united: BTreeSet<String>,
     /// If some go on counting the deleted events, the columns that those read.
@@ -78,16 +84,19 @@ pub(crate) async fn plan(
         // Find out what the view can do.
         let name = &view.definition.name;
         let dataflow = context.dataflow_of(view)?;
-        let effect = if statement.has_condition() {
-            effect_on(&dataflow, stream.id, condition.as_ref(), keys.as_ref(), &holds)
-        } else {
-            Err("includes events that retention has deleted")
-        };
+        if !statement.has_condition() {
+            let cause = format!("view \"{name}\" includes events that retention has deleted");
+            return Err(refusal(name, &cause));
+        }
 
         // The history may have rows to erase even if the statement has found no event.
-        let effect =
-            effect.map_err(|obstacle| refusal(name, &format!("view \"{name}\" {obstacle}")))?;
-        plan.notices.extend(effect.notices(name, &dataflow));
+        let effect = effect_on(&dataflow, stream.id, condition.as_ref(), keys.as_ref(), &holds);
+        match &effect {
+            Ok(effect) => plan.notices.extend(effect.notices(name, &dataflow)),
+            Err(obstacle) => plan.notices.push(skip(context, name, obstacle)?),
+        }
+        let skipped = |_| Effect { counted: Some(BTreeSet::new()), ..Effect::default() };
+        let effect = effect.unwrap_or_else(skipped);
         if !must_follow && effect.erased.is_empty() {
             continue;
         }
@@ -102,19 +111,13 @@ pub(crate) async fn plan(
             Box::pin(catch_up(context, view, &dataflow)).await?;
             counted.0.extend(stream.partitions().map(|(it, _)| (it, found.of(it).end())));
         }
-        let erased = keys.iter().filter(|_| !effect.erased.is_empty()).flat_map(NamedKeys::values);
-        let erased = Vec::from_iter(erased.cloned());
         let newest = holds.history(view.id).map_or(0, |history| history.erasures.newest);
         let erasure = ViewErasure {
             id: now.max(newest + 1),
             stream: stream.id,
             cut: if rereads { Frontier::default() } else { statement.cut.clone() },
             counted,
-            keys: if erased.is_empty() {
-                BTreeSet::new()
-            } else {
-                effect.plan.hashes(&erased, sha256)?
-            },
+            keys: effect.hashes,
             sources: effect.erased,
         };
         plan.erasures.insert(view.id, erasure);
@@ -192,6 +195,19 @@ fn effect_on(
             effect.add_united(plan, keys, holds)?;
             plan.graph.plan_erasure(&effect.erased)
         })?;
+        if effect.plan.has_tasks() {
+            effect.hashes = effect.plan.hashes(&Vec::from_iter(keys.values().cloned()), sha256)?;
+        }
+
+        // A filter may supply the parts of the key that the state lacks.
+        let kept = effect.plan.kept_parts.iter().filter_map(|part| keys.keys().nth(*part));
+        effect.kept = kept.cloned().collect();
+        if let Some(keys) = narrowed(keys, &effect.kept, |name| fixed_value(plan, stream, name))
+            && let Ok(narrow) = effect_on(plan, stream, condition, Some(&keys), holds)
+            && narrow.united.is_empty()
+        {
+            return Ok(narrow);
+        }
     }
 
     // What cannot be found stays.
@@ -213,6 +229,14 @@ fn effect_on(
         effect.erased.clear();
     }
     Ok(effect)
+}
+
+/// Returns the only value of a column that the filters after all sources of a stream pass.
+fn fixed_value(plan: &DataflowPlan, stream: StreamId, column: &str) -> Option<ArrayRef> {
+    let sources = sources_over(plan, stream).into_iter();
+    let mut values = sources.map(|it| plan.graph.fixed_value(it.0, it.1.index_of(column).ok()?));
+    let first = values.next()?;
+    values.all(|value| value == first).then_some(first)?
 }
 
 /// Like [`sources_of`], for the sources of one stream.
@@ -314,6 +338,11 @@ impl Effect {
                     "view \"{name}\" cannot compute its final rows again, so those of others keep \
                      their counts, ranks and matches, with NULL for the erased values"
                 ),
+                ErasureEffect::Neighbours => format!(
+                    "view \"{name}\" has freed earlier rows, so none takes the place of an erased \
+                     one in a lag, a frame or an ASOF JOIN; running totals and final rows keep \
+                     what they have read of its other columns, until a DELETE names those"
+                ),
                 ErasureEffect::United if self.united.is_empty() => format!(
                     "view \"{name}\" mixes those rows with others, and keeps those with the same \
                      keys only if they come from tables, constants, aggregates or {events}"
@@ -327,6 +356,7 @@ impl Effect {
                  with the same keys only for {events}"
             ));
         }
+        notices.extend(parts_notice(name, &self.kept));
         notices.extend(self.counted.as_ref().map(|columns| counting_notice(name, columns)));
         notices
     }

@@ -110,7 +110,7 @@ impl Erasure {
             let keyed = condition.as_ref().filter(|it| it.key_columns(&fold).is_some());
             let Some(keyed) = keyed else {
                 let (condition, keys) = (condition.as_ref(), keys.as_ref());
-                let effect = Planner { name, fold: &fold, condition, keys }.plan()?;
+                let effect = Planner { name, fold: &fold, condition, keys }.plan(context)?;
                 let count = effect.erased.hashes.len();
                 keys_left = keys_left.checked_sub(count).ok_or_else(too_many_keys)?;
                 plan.notices.extend(effect.notices);

@@ -3,6 +3,7 @@
 //! The events may be gone, so this goes by the definition and by the keys that the condition names:
 //!
 //! - If the fold groups by spellings of those columns, the groups with the keys' spellings go.
+//!   So do those whose key is a concatenation that contains one.
 //! - Otherwise the groups stay, and the keys leave the aggregates that have them among their
 //!   values.
 
@@ -10,18 +11,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_base::crypto::sha256;
-use alluvium_core::lineage::ErasedKeys;
+use alluvium_core::lineage::{ErasedKeys, KeyHash};
 use alluvium_sql::error::SqlError;
 use alluvium_views::aggregate::{Aggregate, AggregateMode};
 use alluvium_views::fold::{
-    AggregateColumn, Definition, Derivation, Evaluate, KeyHasher, is_decided_by_one_row,
+    AggregateColumn, Definition, Derivation, Embedding, Evaluate, KeyHasher, is_decided_by_one_row,
     is_measurement, spell, value_hashes,
 };
 use arrow::array::ArrayRef;
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 
-use super::erasure::{Condition, NamedKeys, broken, columns_read, refusal};
+use super::erasure::{Condition, NamedKeys, broken, columns_read};
+use super::unsearchable::{narrowed, parts_notice, skip};
+use crate::context::Context;
 
 /// What a `DELETE` does to one fold.
 #[derive(Default)]
@@ -32,6 +35,24 @@ pub(super) struct Effect {
     /// True if some groups go on counting the deleted events.
     pub counts: bool,
     pub notices: Vec<String>,
+    /// The columns of the condition that stay in some state, because that lacks the others.
+    kept: BTreeSet<String>,
+}
+
+/// The reason for which there is no [`Effect`].
+enum Failure {
+    /// This part of the state may reveal a key, but cannot be searched.
+    Unsearchable(String),
+    Broken(SqlError),
+}
+
+/// The arguments of aggregates whose state has something of the keys.
+#[derive(Default)]
+struct Arguments<'a> {
+    spelled: BTreeMap<(u16, u16), Spelled<'a>>,
+    embedded: BTreeMap<(u16, u16), Embedding>,
+    /// See [`Effect::kept`].
+    kept: BTreeSet<String>,
 }
 
 /// One fold, and the statement that it must follow.
@@ -47,6 +68,8 @@ pub(super) struct Planner<'a> {
 enum Holding<'a> {
     Nothing,
     Key(Spelled<'a>),
+    /// All of them, within a longer text.
+    Embedded(Embedding),
     /// It may reveal them, but cannot be searched.
     Unknown,
 }
@@ -71,7 +94,29 @@ impl Spelled<'_> {
 
 impl<'a> Planner<'a> {
     /// Plans the statement, or refuses it.
-    pub fn plan(&self) -> Result<Effect, SqlError> {
+    pub fn plan(&self, context: &Context) -> Result<Effect, SqlError> {
+        let effect = match self.effect() {
+            Ok(effect) => effect,
+            Err(Failure::Broken(error)) => return Err(error),
+            Err(Failure::Unsearchable(place)) => {
+                let obstacle = format!(
+                    "may have deleted values in {place}, and can find them only by a condition \
+                     with = or IN on columns that it stores together, as they are or in another \
+                     spelling"
+                );
+                let notices = vec![skip(context, self.name, &obstacle)?];
+                return Ok(Effect { counts: true, notices, ..Effect::default() });
+            }
+        };
+
+        // The filter may supply the parts of the key that the state lacks.
+        let fixed = |column: &str| self.fold.filter.as_ref()?.required_values(column);
+        let keys = self.keys.and_then(|keys| narrowed(keys, &effect.kept, fixed));
+        let narrow = keys.and_then(|keys| Planner { keys: Some(&keys), ..*self }.effect().ok());
+        Ok(narrow.unwrap_or(effect))
+    }
+
+    fn effect(&self) -> Result<Effect, Failure> {
         // A part of a key, such as the tenant of a customer, belongs to others too.
         let columns = self.keys.into_iter().flat_map(|keys| keys.keys().map(String::as_str));
         let (read, unread): (Vec<&str>, Vec<&str>) =
@@ -90,12 +135,14 @@ impl<'a> Planner<'a> {
 
         // Find the columns of the condition among the grouping keys.
         let mut groups = BTreeMap::new();
+        let mut embedded = Vec::new();
         let mut has_unknown = false;
         for (group, index) in self.fold.groups.iter().zip(0..=u16::MAX) {
             let is_window = self.fold.window.is_some_and(|it| it.group == usize::from(index));
             match self.holding(&*group.expression, &group.data_type) {
                 Holding::Nothing => {}
                 Holding::Key(key) if !is_window => drop(groups.insert(index, key)),
+                Holding::Embedded(embedding) => embedded.push((index, embedding)),
                 Holding::Key(_) | Holding::Unknown => has_unknown = true,
             }
         }
@@ -105,25 +152,43 @@ impl<'a> Planner<'a> {
         let loses_groups = !groups.is_empty() && missing.is_empty();
         let is_total = groups.values().all(|key| key.is_total);
 
+        if let [(index, embedding)] = &embedded[..]
+            && !loses_groups
+            && !has_unknown
+        {
+            return self.without_embedding_groups(*index, embedding);
+        }
+        has_unknown |= !embedded.is_empty();
+
         // Unless all their events go with those groups, look among the values of the aggregates.
         let counts = !(loses_groups && is_total);
-        let arguments = if counts { self.arguments(&missing)? } else { BTreeMap::new() };
-        let is_partial = !groups.is_empty() && !loses_groups && (arguments.is_empty() || !is_total);
-        if counts && (has_unknown || is_partial || (!is_total && 1 < groups.len())) {
-            return Err(self.refusal("its keys"));
+        let Arguments { spelled: arguments, embedded, mut kept } =
+            if counts { self.arguments(&missing)? } else { Arguments::default() };
+        if !loses_groups && arguments.is_empty() {
+            kept.extend(std::mem::take(&mut groups).values().map(|key| key.column.to_owned()));
+        }
+        let is_uncertain = !is_total && usize::from(loses_groups) < groups.len();
+        if counts && (has_unknown || is_uncertain) {
+            return Err(Failure::Unsearchable("its keys".into()));
         }
 
-        let erased = self.erased_keys(&groups, &arguments)?;
-        let mut effect = Effect { erased, counts, ..Effect::default() };
+        let erased = self.erased_keys(&groups, &arguments).map_err(Failure::Broken)?;
+        let mut effect = Effect { erased, counts, kept, ..Effect::default() };
+        for (place, embedding) in &embedded {
+            effect.erased.arguments.insert(*place);
+            effect.erased.hashes.extend(self.embedded_hashes(embedding, *place)?);
+        }
         let name = self.name;
         if loses_groups {
             effect.notices.push(groups_notice(name));
         }
-        if groups.values().chain(arguments.values()).any(|key| key.spelling.is_some()) {
+        let is_spelled = groups.values().chain(arguments.values()).any(|it| it.spelling.is_some());
+        if is_spelled || !embedded.is_empty() {
             effect.rereads = true;
             effect.notices.push(spelling_notice(name));
         }
-        for aggregate in BTreeSet::from_iter(arguments.keys().map(|place| usize::from(place.0))) {
+        let aggregates = effect.erased.arguments.iter().map(|place| usize::from(place.0));
+        for aggregate in BTreeSet::from_iter(aggregates) {
             let column = &self.fold.aggregates[aggregate];
             effect.rereads |= !column.call.keeps_values();
             let mut notice = format!("view \"{name}\" loses the erased values in {}", column.name);
@@ -132,10 +197,43 @@ impl<'a> Planner<'a> {
             }
             effect.notices.push(notice);
         }
+        effect.notices.extend(parts_notice(name, &effect.kept));
         if counts {
             effect.notices.push(self.counting_notice());
         }
         Ok(effect)
+    }
+
+    /// Plans the loss of the groups whose key with this index contains an erased key.
+    fn without_embedding_groups(
+        &self,
+        index: u16,
+        embedding: &Embedding,
+    ) -> Result<Effect, Failure> {
+        // The group whose key is null stays, so its aggregates must not have the keys.
+        let counts = !embedding.is_total();
+        if counts {
+            self.arguments(&[])?;
+        }
+        let hashes = BTreeSet::from_iter(self.embedded_hashes(embedding, (0, 0))?);
+        let erased = ErasedKeys { columns: [index].into(), hashes, ..ErasedKeys::default() };
+        let notices = vec![groups_notice(self.name), spelling_notice(self.name)];
+        Ok(Effect { erased, rereads: true, counts, notices, ..Effect::default() })
+    }
+
+    fn embedded_hashes(
+        &self,
+        embedding: &Embedding,
+        place: (u16, u16),
+    ) -> Result<Vec<KeyHash>, Failure> {
+        let keys = Vec::from_iter(self.keys.into_iter().flat_map(NamedKeys::values).cloned());
+        let too_long = || Failure::Unsearchable("a text of more than 512 bytes".into());
+        embedding.hashes(&keys, place, sha256).ok_or_else(too_long)
+    }
+
+    fn embedding(&self, expression: &dyn Evaluate) -> Option<Embedding> {
+        let columns = self.keys?.keys().map(|name| self.fold.input.index_of(name).ok());
+        Embedding::new(expression, &columns.collect::<Option<Vec<usize>>>()?)
     }
 
     fn holding(&self, expression: &dyn Evaluate, data_type: &DataType) -> Holding<'a> {
@@ -151,7 +249,7 @@ impl<'a> Planner<'a> {
                     holding = Holding::Key(Spelled { column, values, spelling, is_total });
                 }
                 other if other.is_anonymous(is_measurement(data_type)) => {}
-                _ => return Holding::Unknown,
+                _ => return self.embedding(expression).map_or(Holding::Unknown, Holding::Embedded),
             }
         }
         holding
@@ -159,25 +257,38 @@ impl<'a> Planner<'a> {
 
     fn may_read(&self, column: &str) -> bool {
         self.condition.is_none_or(|condition| condition.columns.contains(column))
+            && self.keys.is_none_or(|keys| keys.contains_key(column))
     }
 
-    /// Returns the arguments whose values the state has, and which have the one column of the
-    /// condition that is `missing` from the grouping keys.
-    fn arguments(&self, missing: &[&str]) -> Result<BTreeMap<(u16, u16), Spelled<'a>>, SqlError> {
-        let mut found = BTreeMap::new();
+    /// Returns the arguments whose values the state has, given the columns of the condition that
+    /// are `missing` from the grouping keys.
+    fn arguments(&self, missing: &[&str]) -> Result<Arguments<'a>, Failure> {
+        let mut found = Arguments::default();
         let aggregates = self.fold.aggregates.iter().zip(0..=u16::MAX);
         for (column, aggregate) in aggregates.filter(|(column, _)| keeps_arguments(column)) {
             let call = &column.call;
             let lists_values = call.input == AggregateMode::Values
-                && !matches!(call.aggregate, Aggregate::Model(_));
+                && (call.sums_by_label() || !matches!(call.aggregate, Aggregate::Model(_)));
             let arguments = column.arguments.iter().zip(&call.arguments).zip(0..=u16::MAX);
             for ((expression, data_type), argument) in arguments {
+                // A model has only sums of its features.
+                if call.sums_features() && !(call.sums_by_label() && argument == 0) {
+                    continue;
+                }
                 match self.holding(&**expression, data_type) {
                     Holding::Nothing => {}
                     Holding::Key(key) if lists_values && missing == [key.column] => {
-                        found.insert((aggregate, argument), key);
+                        found.spelled.insert((aggregate, argument), key);
                     }
-                    _ => return Err(self.refusal(&format!("the state of {}", column.name))),
+                    Holding::Key(key) if missing.iter().any(|it| *it != key.column) => {
+                        found.kept.insert(key.column.to_owned());
+                    }
+                    Holding::Embedded(embedding) if lists_values && !missing.is_empty() => {
+                        found.embedded.insert((aggregate, argument), embedding);
+                    }
+                    _ => {
+                        return Err(Failure::Unsearchable(format!("the state of {}", column.name)));
+                    }
                 }
             }
         }
@@ -254,15 +365,6 @@ impl<'a> Planner<'a> {
         let (_, field) = fields.find(|(index, _)| is_identity(*index))?;
         (!self.may_read(field.name())).then(|| field.name().clone())
     }
-
-    fn refusal(&self, place: &str) -> SqlError {
-        let obstacle = format!(
-            "view \"{}\" may have deleted values in {place}, and can find them only by a condition \
-             with = or IN on columns that it stores together, as they are or in another spelling",
-            self.name
-        );
-        refusal(self.name, &obstacle)
-    }
 }
 
 /// Returns the notice for a fold that loses groups.
@@ -276,8 +378,8 @@ pub(super) fn groups_notice(name: &str) -> String {
 /// Returns the notice for a view that has a key only in another spelling.
 pub(super) fn spelling_notice(name: &str) -> String {
     format!(
-        "view \"{name}\" has the erased keys in another spelling, such as lower case; a key that \
-         it spells alike keeps only its retained events"
+        "view \"{name}\" has the erased keys in another spelling, such as lower case or within a \
+         longer text; a key that it spells alike keeps only its retained events"
     )
 }
 

@@ -16,6 +16,7 @@ mod maintenance;
 mod measures;
 mod readers;
 pub(crate) mod stored_plans;
+mod unsearchable;
 pub(crate) mod upgrade;
 
 use alluvium_core::ids::ViewId;

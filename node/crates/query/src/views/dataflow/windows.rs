@@ -13,7 +13,7 @@ use std::sync::Arc;
 use alluvium_dataflow::plan::Note;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Bound, Functions, Operator, Rank, SortKey, Window, nullable};
-use alluvium_views::fold::{Evaluate, EvaluateError};
+use alluvium_views::fold::{Derivation, Evaluate, EvaluateError};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
 use datafusion::common::{DFSchema, ScalarValue};
@@ -31,6 +31,7 @@ use super::builder::{Builder, Edge, column_of, listed, unstorable};
 use super::lower::{options_of, sorted_columns};
 use super::sorted_windows::{Reads, SortedWindow};
 use crate::views::evaluate_error;
+use crate::views::fold::maintained_part::Physical;
 
 pub(super) use self::moving_sum::MovingSum;
 pub(super) use self::reach::reach_of;
@@ -39,13 +40,31 @@ const BOUNDED: &str = "its input is stored in order, and a change reads only the
 const NEARBY: &str = "its input is stored in order, and a change reads only the rows near it";
 const ONWARDS: &str = "its input is stored in order, and a change reads the rows from near it on";
 
+/// The functions that return the first argument of one of the rows that they read.
+const CHOOSING: &[&str] =
+    &["arg_max", "arg_min", "first_value", "lag", "last_value", "lead", "max", "min", "nth_value"];
+
 /// A window function that is evaluated on consecutive rows of one partition, in order.
 #[derive(Debug)]
-struct OverPartition(Arc<dyn WindowExpr>);
+struct OverPartition {
+    function: Arc<dyn WindowExpr>,
+    arguments: Vec<Physical>,
+    /// True if the value is a constant, or the first argument of some row.
+    chooses: bool,
+}
 
 impl Evaluate for OverPartition {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
-        self.0.evaluate(rows).map_err(|error| evaluate_error::from_sql(error.into()))
+        self.function.evaluate(rows).map_err(|error| evaluate_error::from_sql(error.into()))
+    }
+
+    fn reads(&self, column: usize) -> bool {
+        self.arguments.iter().any(|argument| argument.reads(column))
+    }
+
+    fn derivation(&self, column: usize) -> Derivation {
+        let chosen = self.arguments.first().filter(|first| self.chooses && first.reads(column));
+        chosen.map_or(Derivation::Unknown, |first| first.derivation(column))
     }
 }
 
@@ -183,7 +202,9 @@ impl Builder<'_> {
         for expr in exprs {
             let props = self.state.execution_props();
             let function = create_window_expr(expr, columns, props, &context)?;
-            functions.push(Arc::new(OverPartition(function)));
+            let arguments = function.expressions().into_iter().map(Physical).collect();
+            let chooses = function_of(expr).is_some_and(|it| CHOOSING.contains(&it.fun.name()));
+            functions.push(Arc::new(OverPartition { function, arguments, chooses }));
         }
         Ok(functions)
     }

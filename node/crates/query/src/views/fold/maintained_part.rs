@@ -14,7 +14,8 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::Tree;
 use alluvium_views::fingerprint::hash;
 use alluvium_views::fold::{
-    AggregateColumn, Definition, Derivation, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
+    AggregateColumn, Definition, Derivation, Evaluate, EvaluateError, GroupBy, Operand, Window,
+    WindowKind,
 };
 use arrow::array::{ArrayRef, RecordBatch, new_empty_array};
 use arrow::datatypes::{DataType, Schema, SchemaRef};
@@ -30,7 +31,7 @@ use datafusion::physical_expr::{PhysicalExpr, expressions};
 
 use super::aggregate_calls::{Call, call_of, grouping_sets_refusal};
 use super::flatten::flatten;
-use crate::views::derivation::derivation;
+use crate::views::derivation::{choices, derivation, is_injective, operands};
 use crate::views::evaluate_error;
 use crate::views::placeholder::stream_of;
 use crate::views::validation;
@@ -60,7 +61,7 @@ pub(crate) struct Texts {
 
 /// A DataFusion expression that a fold can evaluate.
 #[derive(Debug)]
-pub(crate) struct Physical(Arc<dyn PhysicalExpr>);
+pub(crate) struct Physical(pub(crate) Arc<dyn PhysicalExpr>);
 
 impl Physical {
     /// Compiles an expression. Neither it nor `schema` may have qualifiers.
@@ -106,6 +107,18 @@ impl Evaluate for Physical {
 
     fn derivation(&self, column: usize) -> Derivation {
         derivation(&self.0, column, |spelling| Arc::new(Physical(spelling)))
+    }
+
+    fn is_injective(&self) -> bool {
+        is_injective(&self.0)
+    }
+
+    fn operands(&self) -> Option<Vec<Operand>> {
+        operands(&self.0, |operand| Arc::new(Physical(operand)))
+    }
+
+    fn choices(&self) -> Option<Vec<usize>> {
+        choices(&self.0)
     }
 
     fn required_values(&self, column: &str) -> Option<ArrayRef> {

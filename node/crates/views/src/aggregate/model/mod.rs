@@ -20,7 +20,7 @@ pub(super) use self::sums::{Examples, Training};
 use super::codec::Reader;
 use super::grouped::{Kernel, SelectedCells};
 use super::rows::Rows;
-use super::{StateError, tag};
+use super::{Aggregate, AggregateCall, AggregateMode, AreErased, StateError, tag};
 
 /// The most features of a model. The state of a regression grows with their square.
 pub const FEATURES_MAX: usize = 200;
@@ -51,6 +51,22 @@ impl Learner {
             Learner::NaiveBayes => "naive_bayes",
             Learner::Gaussian => "gaussian_model",
         }
+    }
+}
+
+impl AggregateCall {
+    /// Returns true for a model whose state has only sums, and the labels of any classes.
+    #[must_use]
+    pub fn sums_features(&self) -> bool {
+        matches!(self.aggregate, Aggregate::Model(_))
+            && self.input == AggregateMode::Values
+            && !self.distinct
+    }
+
+    /// Returns true for such a model whose first argument is a label.
+    #[must_use]
+    pub fn sums_by_label(&self) -> bool {
+        self.sums_features() && matches!(self.aggregate, Aggregate::Model(Learner::NaiveBayes))
     }
 }
 
@@ -103,6 +119,20 @@ impl Kernel for Trainer {
             cell.add(examples, rows);
             *heap += cell.bytes();
         });
+        Ok(())
+    }
+
+    fn erase(
+        &self,
+        cell: &mut Training,
+        _: usize,
+        are_erased: &AreErased<'_>,
+    ) -> Result<(), StateError> {
+        let labels = StringViewArray::from_iter_values(cell.labels());
+        let erased = are_erased(&(Arc::new(labels.clone()) as ArrayRef))?;
+        for row in (0..erased.len()).filter(|row| erased[*row]) {
+            cell.remove(labels.value(row));
+        }
         Ok(())
     }
 

@@ -100,8 +100,19 @@ impl Training {
             );
         }
         if sums.rows == 0 {
-            self.bytes -= self.classes.remove(label).map_or(0, |sums| sums.bytes(label));
+            self.remove(label);
         }
+    }
+
+    pub fn labels(&self) -> impl Iterator<Item = &str> {
+        self.classes.keys().map(String::as_str)
+    }
+
+    /// Removes a class, and returns the number of its rows.
+    pub fn remove(&mut self, label: &str) -> i64 {
+        let Some(sums) = self.classes.remove(label) else { return 0 };
+        self.bytes -= sums.bytes(label);
+        sums.rows
     }
 
     pub fn put(&self, out: &mut Vec<u8>) {

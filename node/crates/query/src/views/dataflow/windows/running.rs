@@ -20,8 +20,8 @@ use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::window::PlainAggregateWindowExpr;
 use datafusion::physical_planner::create_window_expr;
 
-use super::function_of;
 use super::reach::range_keys;
+use super::{CHOOSING, function_of};
 use crate::views::dataflow::builder::{Builder, unstorable};
 use crate::views::evaluate_error;
 use crate::views::fold::maintained_part::Physical;
@@ -32,6 +32,7 @@ struct Running {
     aggregate: AggregateFunctionExpr,
     state_fields: Vec<FieldRef>,
     filter: Option<Physical>,
+    chosen_argument: Option<Physical>,
     /// True for a `RANGE` frame, which ends after the last peer of a row.
     includes_peers: bool,
 }
@@ -56,7 +57,9 @@ impl Builder<'_> {
             let aggregate = plain.get_aggregate_expr().clone();
             let filter = call.params.filter.as_deref().cloned();
             let filter = filter.map(|filter| Physical::new(self.state, filter, columns));
+            let chooses = CHOOSING.contains(&call.fun.name());
             functions.push(Box::new(Running {
+                chosen_argument: aggregate.expressions().pop().filter(|_| chooses).map(Physical),
                 state_fields: aggregate.state_fields()?,
                 aggregate,
                 filter: filter.transpose()?,
@@ -129,6 +132,10 @@ impl Running {
 impl RunningTotal for Running {
     fn state_fields(&self) -> &[FieldRef] {
         &self.state_fields
+    }
+
+    fn chosen_argument(&self) -> Option<&dyn Evaluate> {
+        Some(self.chosen_argument.as_ref()?)
     }
 
     fn resume(

@@ -1,0 +1,223 @@
+//! Removes an erased key from rows that belong to other events.
+//!
+//! A final row *mentions* the key if it shows it in `max(customer)`, in `lag(customer)` or in the
+//! optional side of an outer join. Such a row cannot be computed again, so it stays, with nulls for
+//! the key and for all else of the same [`Origin`]. Open rows have followed the retractions by
+//! then, so no later change refers to a row that was blanked.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, ListArray};
+use arrow::buffer::OffsetBuffer;
+use arrow::compute::{filter, nullif, or};
+use arrow::error::ArrowError;
+
+use super::changes::Changes;
+use super::erasure_columns::{Trace, Value};
+use super::erasure_keys::{Keys, retracted};
+use super::erasure_trace::{KEEPS_VALUES, Obstacle};
+use super::graph::NodeId;
+
+/// The function or the input of a join that has brought values of other events into a row.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Origin {
+    pub node: NodeId,
+    /// The number of the function, or the side.
+    pub index: usize,
+    pub kind: OriginKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum OriginKind {
+    /// An aggregate or a window function.
+    Function,
+    /// One whose group or partition fixes the other parts of the key, such as the tenant.
+    ScopedFunction,
+    /// The optional side of a left or right join.
+    Side,
+    /// A side of a full join.
+    FullSide,
+    /// Several of those, or one and the row itself. Nothing finds the key in such a value.
+    Mixed,
+}
+
+/// What a column has from its origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Share {
+    /// Another value of the event that has the key.
+    Beside,
+    /// As [`Value::Key`].
+    Key { part: usize, form: usize, is_total: bool },
+    /// The result of `top_k` of the key.
+    Counters { form: usize },
+    /// As [`Value::Computed`].
+    Computed,
+}
+
+/// The columns of one origin.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Mention {
+    /// The columns of each copy of the key, and its form.
+    keys: Vec<(Vec<usize>, usize)>,
+    /// The results of `top_k`, each with the form of its values.
+    counters: Vec<(usize, usize)>,
+    /// The columns that become null if any of those has an erased key.
+    beside: Vec<usize>,
+    /// The columns of both sides of a full join. A row in which all have become null goes.
+    pair: Vec<usize>,
+}
+
+impl Origin {
+    pub const MIXED: Origin = Origin { node: 0, index: 0, kind: OriginKind::Mixed };
+
+    /// Returns the origin of a function whose result has `value`, and whose group or partition
+    /// has the columns `scope`.
+    pub fn of_function(node: NodeId, index: usize, value: Value, scope: &Trace) -> Origin {
+        let known = scope.with(scope.columns.iter().copied().chain([value])).plain_parts();
+        let is_scoped = 1 < scope.parts && known.len() == scope.parts;
+        let kind = if is_scoped { OriginKind::ScopedFunction } else { OriginKind::Function };
+        Origin { node, index, kind }
+    }
+
+    /// Returns true for an input of a join.
+    pub fn is_side(self) -> bool {
+        matches!(self.kind, OriginKind::Side | OriginKind::FullSide)
+    }
+
+    /// Returns true for the two sides of one full join.
+    pub fn faces(self, other: Origin) -> bool {
+        self.kind == OriginKind::FullSide && self != other && self.node == other.node
+    }
+}
+
+impl Trace {
+    /// Returns the mentions of the key. The parts in an incomplete one are added to `kept_parts`.
+    pub fn mentions(&self, kept_parts: &mut BTreeSet<usize>) -> Result<Vec<Mention>, Obstacle> {
+        let revealing = self.columns.iter().filter(|value| value.reveals());
+        let mut mentions = Vec::new();
+        for origin in BTreeSet::from_iter(revealing.filter_map(|value| value.origin())) {
+            let alone = self.of_origin(origin);
+            match alone.partial_key() {
+                Some(parts) => kept_parts.extend(parts),
+                None => mentions.push(self.mention(origin, &alone).ok_or(KEEPS_VALUES)?),
+            }
+        }
+        Ok(mentions)
+    }
+
+    /// Returns the trace of the rows as if they belonged to the events of one origin.
+    fn of_origin(&self, origin: Origin) -> Trace {
+        let own = |it: &Value| if it.origin() == Some(origin) { it.owned() } else { Value::Other };
+        let mut alone = self.with(self.columns.iter().map(own));
+        if origin.kind == OriginKind::ScopedFunction {
+            let present = alone.plain_parts();
+            for (own, value) in alone.columns.iter_mut().zip(&self.columns) {
+                if matches!(value, Value::Key { part, form: 0, .. } if !present.contains(part)) {
+                    *own = *value;
+                }
+            }
+        }
+        alone
+    }
+
+    /// Returns the columns of an origin, unless some value with the key would be missed.
+    fn mention(&self, origin: Origin, alone: &Trace) -> Option<Mention> {
+        let mut mention = Mention::default();
+        let mut needs_finder = false;
+        for (column, value) in self.columns.iter().enumerate() {
+            let Value::Shared(own, share) = *value else { continue };
+            if origin.kind == OriginKind::FullSide && own.node == origin.node {
+                mention.pair.push(column);
+            }
+            match share {
+                _ if own != origin => {}
+                Share::Key { form, .. } if self.parts == 1 => {
+                    mention.keys.push((vec![column], form));
+                }
+                Share::Counters { form } if self.parts == 1 => {
+                    mention.counters.push((column, form));
+                }
+                _ => {
+                    needs_finder |= share != Share::Beside;
+                    mention.beside.push(column);
+                }
+            }
+        }
+        if needs_finder {
+            let finder = alone.finder().filter(|finder| finder.is_total)?;
+            if self.parts != 1 {
+                mention.keys.extend(finder.copies.into_iter().map(|copy| (copy, finder.form)));
+            }
+        }
+        // The tag of a row says nothing about the events that it mentions.
+        self.tag.is_none().then_some(mention)
+    }
+}
+
+impl Keys {
+    /// Returns the changes that replace each row that mentions an erased key by one with nulls.
+    pub fn blank(&self, mentions: &[Mention], stored: &Changes) -> Result<Changes, ArrowError> {
+        let mut columns = stored.rows.columns().to_vec();
+        let mut changed = BTreeSet::new();
+        let mut emptied = BTreeSet::new();
+        for mention in mentions {
+            for row in self.remove_mention(mention, &mut columns)?.values().set_indices_u32() {
+                changed.insert(row);
+                let is_null = |column: &usize| columns[*column].is_null(row as usize);
+                if !mention.pair.is_empty() && mention.pair.iter().all(is_null) {
+                    emptied.insert(row);
+                }
+            }
+        }
+
+        let schema = stored.rows.schema_ref();
+        let blanked = Changes::of(schema, columns, stored.weights.clone())?;
+        let blanked = blanked.take(&Vec::from_iter(&changed - &emptied))?;
+        Changes::concat(schema, vec![retracted(stored.take(&Vec::from_iter(changed))?), blanked])
+    }
+
+    /// Blanks one mention, and returns which rows had it.
+    pub fn remove_mention(
+        &self,
+        mention: &Mention,
+        columns: &mut [ArrayRef],
+    ) -> Result<BooleanArray, ArrowError> {
+        // Remove the keys.
+        let mut changed = BooleanArray::from(vec![false; columns[0].len()]);
+        for (copy, form) in &mention.keys {
+            let key = Vec::from_iter(copy.iter().map(|column| Arc::clone(&columns[*column])));
+            let found = self.are_erased(&key, *form)?.into();
+            if let [column] = copy[..] {
+                columns[column] = nullif(&columns[column], &found)?;
+            }
+            changed = or(&changed, &found)?;
+        }
+        for &(column, form) in &mention.counters {
+            let found;
+            (columns[column], found) = self.without_counters(columns[column].as_list(), form)?;
+            changed = or(&changed, &found)?;
+        }
+
+        // Remove what came with them.
+        for &column in &mention.beside {
+            columns[column] = nullif(&columns[column], &changed)?;
+        }
+        Ok(changed)
+    }
+
+    /// Removes the erased keys from results of `top_k`. Also returns which had any.
+    fn without_counters(
+        &self,
+        lists: &ListArray,
+        form: usize,
+    ) -> Result<(ArrayRef, BooleanArray), ArrowError> {
+        let (field, offsets, items, nulls) = lists.clone().into_parts();
+        let erased = self.are_erased(&items.as_struct().columns()[..1], form)?;
+        let each = || offsets.windows(2).map(|ends| &erased[ends[0] as usize..ends[1] as usize]);
+        let lengths = each().map(|erased| erased.iter().filter(|it| !**it).count());
+        let items = filter(&items, &Vec::from_iter(erased.iter().map(|it| !it)).into())?;
+        let lists = ListArray::try_new(field, OffsetBuffer::from_lengths(lengths), items, nulls)?;
+        Ok((Arc::new(lists), Vec::from_iter(each().map(|erased| erased.contains(&true))).into()))
+    }
+}

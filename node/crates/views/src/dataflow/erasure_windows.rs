@@ -1,0 +1,191 @@
+//! Plans what an erasure does to a window. See [`super::erasure_sites`] for the terms.
+//!
+//! | the window | its erased rows |
+//! |---|---|
+//! | has them in partitions of their own | are retracted or purged |
+//! | frees whole partitions or sessions | are retracted, because all stored rows are open |
+//! | frees the rows of [frames](super::erasure_frames) | go, and only open rows follow |
+//! | frees the rows of [totals](super::erasure_totals) | go into a subtotal, or are retracted |
+
+use std::iter::repeat_n;
+
+use super::changes::conform;
+use super::erasure_columns::{Flow, Trace, Value};
+use super::erasure_mentions::{Origin, Share};
+use super::erasure_plan::{Action, ErasureEffect, Guard, Port, Task};
+use super::erasure_sites::{HAS_FREED, Traced};
+use super::erasure_trace::{Obstacle, Tracer};
+use super::erasure_values::null_columns;
+use super::graph::{Graph, NodeId, Operator};
+use super::purge::{Map, Purge};
+use super::window::{Bound, Functions, Window};
+use crate::fold::{Evaluate, is_measurement};
+
+impl Tracer<'_> {
+    pub(super) fn window(&mut self, id: NodeId, window: &Window, input: &Trace) -> Traced {
+        let form = input.finder().map(|finder| finder.form);
+        let partition = input.of(window.partition.keys.iter().map(|key| key.0));
+        let apart = partition.finder().filter(|it| it.is_total && Some(it.form) == form);
+        let apart = apart.filter(|_| !input.has_mentions());
+        let shown = window.output.schema.fields().len() - window.functions.count();
+        let output = |rows: &Trace, functions: &[Value]| {
+            Ok(Some(rows.with([&rows.columns[..shown], functions].concat())))
+        };
+        let functions = self.function_values(window, input);
+        let obscured = Vec::from_iter(functions.into_iter().map(Value::obscured));
+
+        if input.flow == Flow::Retracted && !(window.forgets && apart.is_some()) {
+            if window.forgets {
+                self.rebuild(id)?;
+            }
+            return output(input, &obscured);
+        }
+
+        // A partition of the key that is freed row by row is purged.
+        let mut lifetimes = self.graph.expiry.lifetimes.iter().filter(|it| it.node == id);
+        let is_whole = lifetimes.all(|it| it.keys.keys.len() <= window.partition.keys.len());
+        let first_task = self.plan.tasks.len();
+        let can_retract = is_whole || apart.is_none();
+        let Some(rows) = self.site(id, 0, input, can_retract)? else { return Ok(None) };
+        let is_purged = matches!(self.plan.tasks[first_task], Task::Purge(_));
+        if let Some(finder) = apart {
+            if is_purged && matches!(window.functions, Functions::Running(_)) {
+                self.plan.tasks.push(Task::Purge(Purge { node: id, map: Map::Subtotals, finder }));
+            }
+            return output(&rows, &obscured);
+        }
+
+        // The rows of other keys change too.
+        if is_purged {
+            return Err(HAS_FREED);
+        }
+        if window.forgets && form.is_some() {
+            self.refill(id, window, input);
+        }
+        if !self.is_bounded[id] {
+            return output(&rows, &obscured);
+        }
+        self.plan.effects.insert(ErasureEffect::Final);
+        let functions = self.function_mentions(id, window, &rows);
+        if self.graph.expiry.order_lag(id).is_some() {
+            self.prepare_freed(id, window, &rows, &functions, first_task)?;
+        }
+        output(&rows, &functions)
+    }
+
+    /// Lets retained events take the places of erased rows in a top N.
+    fn refill(&mut self, id: NodeId, window: &Window, input: &Trace) {
+        self.note_forgotten(input);
+        if window.bound == (Bound::Rows { start: 0, end: 1 }) && input.flow == Flow::Events {
+            // Only one row is shown, so a row that comes again changes nothing.
+            self.plan.guards.remove(&Port::Input(id, 0));
+        } else {
+            self.plan.is_positional = true;
+            self.plan.tasks.push(Task::ClearTally(id));
+            self.guard(Port::Input(id, 0), input, Guard::Missing);
+        }
+    }
+
+    /// Completes the tasks of a window that is freed row by row, which begin at `first_task`.
+    fn prepare_freed(
+        &mut self,
+        node: NodeId,
+        window: &Window,
+        rows: &Trace,
+        functions: &[Value],
+        first_task: usize,
+    ) -> Result<(), Obstacle> {
+        self.plan.effects.insert(ErasureEffect::Neighbours);
+        let totals = match &window.functions {
+            Functions::Running(totals) => totals,
+            // A null can reorder peers, and so exchange an open row with a frozen one.
+            Functions::Frames(frames)
+                if rows.has_mentions() && frames.altered(window).rows != 0 =>
+            {
+                return Err(HAS_FREED);
+            }
+            _ => return Ok(()),
+        };
+
+        // The state of a `min` or a `max` is its value.
+        let keys = rows.of(window.peers.keys.iter().map(|key| key.0)).columns;
+        let (partition, order) = keys.split_at(window.partition.keys.len());
+        let each = totals.functions.iter().zip(functions);
+        let states = each.flat_map(|(total, value)| repeat_n(*value, total.state_fields().len()));
+        let subtotal = rows.with(partition.iter().copied().chain(states));
+        let mentions = subtotal.mentions(&mut self.plan.kept_parts)?;
+        let is_in_subtotals = !mentions.is_empty() || order.iter().any(|value| value.reveals());
+
+        // A subtotal outlasts its rows, so it must not be under a spelling of their key.
+        let partition = rows.with(partition.iter().copied());
+        if partition.reveals() && partition.partial_key().is_none() {
+            return Err(HAS_FREED);
+        }
+
+        let actions = self.plan.tasks[first_task..].iter().filter_map(|task| match task {
+            Task::Site { action, .. } => Some(Some(action.clone())),
+            _ => None,
+        });
+        let actions: Vec<Option<Action>> = actions.chain(is_in_subtotals.then_some(None)).collect();
+        for action in actions {
+            let seal = Task::Seal { node, action, mentions: mentions.clone() };
+            self.plan.tasks.insert(first_task, seal);
+        }
+        Ok(())
+    }
+
+    /// Returns what each function has of the key of the rows that it reads.
+    fn function_values(&mut self, window: &Window, rows: &Trace) -> Vec<Value> {
+        let fields = window.output.schema.fields();
+        let fields = &fields[fields.len() - window.functions.count()..];
+        let rows = Trace { flow: Flow::Stored, ..rows.clone() };
+        let values = expressions(window).into_iter().zip(fields).map(|(function, field)| {
+            let is_measurement = is_measurement(field.data_type());
+            let value = rows.value_of(function?, is_measurement, &mut self.plan.forms);
+            value.reveals().then_some(value)
+        });
+        values.map(|value| value.unwrap_or(Value::Other)).collect()
+    }
+
+    /// Like [`Tracer::function_values`], for functions that read the rows of other keys.
+    fn function_mentions(&mut self, id: NodeId, window: &Window, rows: &Trace) -> Vec<Value> {
+        let partition = rows.of(window.partition.keys.iter().map(|key| key.0));
+        let schema = &window.rows.schema;
+        let nulls = conform(schema, null_columns(schema, 1), 1).ok();
+        let mut values = self.function_values(window, rows);
+        for (index, (value, function)) in values.iter_mut().zip(expressions(window)).enumerate() {
+            *value = value.as_result_of(Origin::of_function(id, index, *value, &partition));
+            if let Value::Shared(_, Share::Key { part, form, .. }) = *value {
+                let default = function.zip(nulls.as_ref()).and_then(|it| it.0.evaluate(it.1).ok());
+                self.plan.defaults.extend(default.map(|default| (part, form, default)));
+            }
+        }
+        values
+    }
+}
+
+/// Returns for each function an expression that has the same of its input, unless that is nothing.
+fn expressions(window: &Window) -> Vec<Option<&dyn Evaluate>> {
+    let functions = match &window.functions {
+        Functions::Ranks(ranks) => return vec![None; ranks.len()],
+        Functions::Running(totals) => {
+            return totals.functions.iter().map(|total| total.chosen_argument()).collect();
+        }
+        Functions::Others(functions) => functions,
+        Functions::Frames(frames) => &frames.functions,
+    };
+    functions.iter().map(|function| Some(&**function)).collect()
+}
+
+impl Graph {
+    /// Returns true if the rows of a node are the right input of a join on ranges.
+    pub(super) fn supplies_spans(&self, id: NodeId) -> bool {
+        self.nodes.iter().enumerate().any(|(reader, node)| match &node.operator {
+            Operator::Join(join) => join.bands.is_some() && node.inputs[1] == id,
+            Operator::Filter(_) | Operator::Project(_) => {
+                node.inputs[0] == id && self.supplies_spans(reader)
+            }
+            _ => false,
+        })
+    }
+}
