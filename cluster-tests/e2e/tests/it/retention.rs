@@ -57,6 +57,16 @@ async fn one_customer_is_erased_from_views_that_run_for_years() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_key_leaves_the_rows_that_have_read_it() -> Result<()> {
+    run(&["unittest", "retention.test_erased_neighbours"]).await
+}
+
+#[tokio::test]
+async fn a_key_is_found_in_texts_models_and_unions() -> Result<()> {
+    run(&["unittest", "retention.test_hidden_keys"]).await
+}
+
+#[tokio::test]
 async fn a_fold_gains_a_measure() -> Result<()> {
     run(&["unittest", "retention.test_measures"]).await
 }
