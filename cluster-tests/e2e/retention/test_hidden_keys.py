@@ -110,10 +110,6 @@ class HiddenKeys(FoldCase):
             self.assertIn(f'view "{view}" is not erased', "".join(notices))
             node.sql(f"REBUILD VIEW {view} WITH (accept_history_loss = true)")
         until(partial(self.assert_both, "glued", ("bob1", 1)))
-
-        # The next statement that deletes an event rewrites the files.
-        self.order(node, "dan", 100)
-        node.sql("DELETE FROM orders WHERE customer = 'dan'")
         until(lambda: not state_files_with(node, HER_NAME))
         self.assert_view(node, "saved", ("bob9", 1), ("bob1", 1), ("cy9", 1))
 

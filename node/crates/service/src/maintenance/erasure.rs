@@ -29,6 +29,9 @@ struct Erasure {
     purged: BTreeSet<GroupId>,
     /// The generations that a `DELETE` has replaced with heirs, as of the last round.
     predecessors: BTreeSet<ViewId>,
+    /// The generations with state over streams with a retention, as of the last round. Rebuilding
+    /// or dropping one is the way to erase the values that a `DELETE` cannot find in it.
+    with_history: BTreeSet<ViewId>,
     /// True if the databases may still have traces of such a generation.
     has_erased_groups: bool,
 }
@@ -107,6 +110,17 @@ impl Erasure {
         let predecessors = BTreeSet::from_iter(lineages.filter_map(|it| it.ended_predecessor()));
         self.has_erased_groups |= !predecessors.is_subset(&self.predecessors);
         self.predecessors = predecessors;
+        let known = node.cluster.known();
+        let streams = node.streams.catalog();
+        let expiring = streams.values().filter(|stream| stream.definition.retention.is_some());
+        let expiring = BTreeSet::from_iter(expiring.map(|stream| Some(stream.id)));
+        let with_history = views.iter().map(|served| &served.view).filter(|view| {
+            known.holds.history(view.id).is_some() || expiring.contains(&view.definition.folds)
+        });
+        let with_history = BTreeSet::from_iter(with_history.map(|view| view.id));
+        self.has_erased_groups |=
+            !self.with_history.is_subset(&with_history) && node.store.has_space_to_rewrite_log();
+        self.with_history = with_history;
 
         if (!due.is_empty() || self.has_erased_groups) && !has_ended_generations(node)? {
             node.store.erase_deleted(&[])?;
