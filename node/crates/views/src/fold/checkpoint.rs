@@ -71,6 +71,9 @@ impl ViewState {
             self.row.digest = self.row.digest.wrapping_sub(old).wrapping_add(hash);
             checkpoint.puts.push((bytes[4..key_end].to_vec(), bytes[key_end..].to_vec()));
         }
+        if self.layout.session_gap().is_some() {
+            self.store_tombstones(stored, &mut checkpoint)?;
+        }
         checkpoint.values.sort_unstable();
         self.leaving_values.clone_from(&checkpoint.values);
         checkpoint.quarantined = std::mem::take(&mut self.quarantined);

@@ -21,6 +21,7 @@ use super::resident::{GroupHeader, merge_each};
 use super::row::{Counts, MetadataRow};
 use super::state::{Limits, ViewState};
 use super::stored::group_hash;
+use super::tombstones;
 use crate::aggregate::States;
 
 /// The function that turns encoded values into a [`KeyHash`].
@@ -209,7 +210,10 @@ impl Conversion {
     /// # Errors
     /// Fails if the row is damaged.
     pub fn distinct_value(&mut self, row: &[u8]) -> Result<Vec<Vec<u8>>, FoldError> {
-        if self.is_erased(row)? {
+        // No subscriber resumes in another generation, and a tombstone may have an erased key.
+        let is_tombstone =
+            self.layout.session_gap().is_some() && row.first() == Some(&tombstones::TAG);
+        if is_tombstone || self.is_erased(row)? {
             return Ok(Vec::new());
         }
         let (key, rest) = row.split_at(self.layout.codec.prefix_len(row, self.layout.order.len())?);

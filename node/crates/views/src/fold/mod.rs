@@ -36,6 +36,7 @@ mod session;
 mod spill;
 mod state;
 mod stored;
+mod tombstones;
 pub(crate) mod watermark;
 
 #[cfg(test)]

@@ -135,11 +135,13 @@ impl ViewState {
         for (_, key, value) in groups.iter().filter(|(changed_at, ..)| *changed_at <= next) {
             self.add_group(key, value, source, into)?;
         }
-        let (removed, removed_from) = self.sessions.removed_between(since.0, next);
-        // Only sessions are ever removed, so any other view has forgotten nothing.
-        let has_sessions = self.layout.session_gap().is_some();
-        let removed_from = if has_sessions { Offset(removed_from) } else { self.row.start };
-        Ok(Changes { next: Offset(next), removed, removed_from })
+        let (removed, removed_from) = match self.sessions.removed_between(since.0, next) {
+            // Only sessions are ever removed, so any other view has forgotten nothing.
+            _ if self.layout.session_gap().is_none() => (Vec::new(), self.row.start.0),
+            (_, from) if since.0 < from => self.tombstones_between(since.0, next, stored)?,
+            recent => recent,
+        };
+        Ok(Changes { next: Offset(next), removed, removed_from: Offset(removed_from) })
     }
 
     pub(super) fn cutoff(&self) -> Option<i64> {

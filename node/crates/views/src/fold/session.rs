@@ -18,10 +18,11 @@ use super::evaluate::EvaluatedBatch;
 use super::resident::{Copied, SlotStatus};
 use super::state::ViewState;
 use super::stored::{KeyRange, StoredGroups};
+use super::tombstones::tombstone;
 use crate::aggregate::StateError;
 use crate::group::Encoded;
 
-/// The maximum number of removed session keys to retain for subscribers.
+/// The maximum number of removed session keys in memory. Older ones are read from tombstones.
 const GONE_MAX: usize = 1 << 16;
 /// The maximum number of entries in `known`.
 const KNOWN_MAX: usize = 1 << 18;
@@ -41,6 +42,10 @@ pub(super) struct Sessions {
     gone: Vec<(u64, Vec<u8>)>,
     /// `gone` is complete from this offset on.
     gone_from: u64,
+    /// The [tombstones](super::tombstones) since the last checkpoint.
+    pub tombstones: Vec<Vec<u8>>,
+    /// The offset of that checkpoint.
+    pub checkpointed: u64,
     /// The resident sessions by key. Rebuilt after slots change.
     pub index: Option<BTreeMap<Vec<u8>, u32>>,
     /// For each group, the start time from which all its sessions are resident.
@@ -52,7 +57,7 @@ pub(super) struct Sessions {
 impl Sessions {
     /// Creates the bookkeeping for a view that resumes at offset `next`.
     pub(super) fn new(next: u64) -> Sessions {
-        Sessions { gone_from: next, ..Sessions::default() }
+        Sessions { gone_from: next, checkpointed: next, ..Sessions::default() }
     }
 
     /// Records that slots were renumbered and groups may have been evicted.
@@ -86,15 +91,7 @@ impl Sessions {
 
     pub(super) fn bytes(&self) -> usize {
         let index = self.index.as_ref().map_or(0, BTreeMap::len);
-        (index + self.known.len()) * INDEX_BYTES
-    }
-
-    /// Records the removal of a key.
-    fn end(&mut self, key: Vec<u8>, hash: u128, at: u64) {
-        if hash != 0 {
-            self.removed.push((key.clone(), hash));
-        }
-        self.gone.push((at, key));
+        (index + self.known.len() + self.tombstones.len()) * INDEX_BYTES
     }
 
     fn forget(&mut self) {
@@ -119,6 +116,7 @@ struct Undo {
     removed: usize,
     unspilled: usize,
     gone: usize,
+    tombstones: usize,
 }
 
 /// An event that is being assigned to a session.
@@ -156,6 +154,7 @@ impl ViewState {
             removed: self.sessions.removed.len(),
             unspilled: self.sessions.unspilled.len(),
             gone: self.sessions.gone.len(),
+            tombstones: self.sessions.tombstones.len(),
         };
         let failed = self.join_all(batch, stored, &mut undo)?;
         if let Some(error) = &failed {
@@ -169,6 +168,7 @@ impl ViewState {
             self.sessions.removed.truncate(undo.removed);
             self.sessions.unspilled.truncate(undo.unspilled);
             self.sessions.gone.truncate(undo.gone);
+            self.sessions.tombstones.truncate(undo.tombstones);
             self.sessions.index = None;
         }
         Ok(failed)
@@ -398,6 +398,17 @@ impl ViewState {
         }
     }
 
+    /// Records that the event at `offset` has taken a key from the session in a slot.
+    fn record_removal(&mut self, slot: u32, key: Vec<u8>, offset: u64) {
+        let hash = std::mem::take(&mut self.resident.hashes[slot as usize]);
+        if hash != 0 {
+            self.sessions.removed.push((key.clone(), hash));
+        }
+        let end = self.resident.last(slot).saturating_add(self.layout.session_gap().unwrap_or(0));
+        self.sessions.tombstones.push(tombstone(end, offset + 1, &key));
+        self.sessions.gone.push((offset + 1, key));
+    }
+
     /// Merges the second session into the slot of the first.
     fn merge_sessions(
         &mut self,
@@ -426,8 +437,7 @@ impl ViewState {
         self.index_mut().remove(&key);
         self.resident.table.remove(second);
         self.resident.slots[second as usize].status = SlotStatus::Gone;
-        let hash = std::mem::take(&mut self.resident.hashes[second as usize]);
-        self.sessions.end(key, hash, offset + 1);
+        self.record_removal(second, key, offset);
         self.row.groups -= 1;
         Ok(None)
     }
@@ -454,8 +464,7 @@ impl ViewState {
                 self.unspill(slot, &old, stored)?;
                 self.index_mut().remove(&old);
                 self.resident.table.rename(slot, key);
-                let hash = std::mem::take(&mut self.resident.hashes[slot as usize]);
-                self.sessions.end(old, hash, arrival.offset + 1);
+                self.record_removal(slot, old, arrival.offset);
                 self.index_mut().insert(key.to_vec(), slot);
                 slot
             }

@@ -77,7 +77,7 @@ pub struct Checkpoint {
     /// The key ranges of windows past retention.
     pub delete_ranges: Vec<KeyRange>,
     /// Distinct values of large groups, sorted, to be added to a set apart from the groups. Some
-    /// may be stored already.
+    /// may be stored already. The set also has the tombstones of sessions.
     pub values: Vec<Vec<u8>>,
     /// The ranges to delete from that set. They contain none of `values`.
     pub delete_value_ranges: Vec<KeyRange>,

@@ -12,6 +12,7 @@ use super::live::{START, Stored, replay};
 use super::random::Random;
 use super::selection::shown;
 use crate::aggregate::{Aggregate, AggregateCall, AggregateMode};
+use crate::fold::tombstones;
 use crate::fold::{
     AggregateColumn, Definition, KeyRange, Keys, Limits, Merge, Selection, StoredError,
     StoredGroups, ViewState, Visit, WindowKind,
@@ -156,7 +157,7 @@ fn run(seed: u64, window: WindowKind) -> bool {
             state.stored();
         }
         let checkpoint = state.checkpoint(&stored).unwrap();
-        ever.extend(checkpoint.values.iter().cloned());
+        ever.extend(checkpoint.values.iter().filter(|row| row[0] != tombstones::TAG).cloned());
         match random.below(3) {
             0 => in_flight = Some(checkpoint),
             1 => {
@@ -173,7 +174,7 @@ fn run(seed: u64, window: WindowKind) -> bool {
     }
     in_flight.into_iter().for_each(|checkpoint| stored.write(checkpoint));
     assert!(stored == replay(&definition, &all), "seed {seed}: the stored bytes differ");
-    stored.values.len() < ever.len()
+    !ever.is_subset(&stored.values)
 }
 
 fn run_seeds(seeds: u64, window: WindowKind) {

@@ -124,6 +124,37 @@ fn subscribers_learn_of_sessions_that_became_part_of_others() {
 }
 
 #[test]
+fn the_removal_of_a_session_is_stored_until_its_retention_ends() {
+    let window = Some(WindowKind::Session { gap: 10 });
+    let definition = Shape { window, retention: Some(100), ..shape() }.definition();
+    let restart_after = |stored: &mut Stored, events: &[_]| {
+        let mut state = open(&definition, stored.row.as_deref());
+        fold(&mut state, stored, events);
+        let checkpoint = state.checkpoint(stored).unwrap();
+        stored.write(checkpoint);
+        let state = open(&definition, stored.row.as_deref());
+        changed(&state, stored, Offset(102), 9).1
+    };
+    let mut stored = Stored::default();
+    restart_after(&mut stored, &[event("a", 1, 100), event("a", 2, 115)]);
+    let later = stored.groups.keys().next().unwrap().clone();
+    let earlier_values = stored.values.clone();
+    let changes = restart_after(&mut stored, &[event("a", 3, 107)]);
+    assert_eq!((changes.removed, changes.removed_from), (vec![later.clone()], START));
+
+    let coverage = vec![128, 1, 0, 0, 0, 0, 0, 0, 0, 0, 103, 0, 0, 0, 0, 0, 0, 0, 100];
+    let head = vec![128, 1, 1, 128, 0, 0, 0, 0, 0, 0, 125, 0, 0, 0, 0, 0, 0, 0, 103];
+    assert_eq!(stored.values, [coverage, [head, later].concat()].into());
+
+    // A release without tombstones would have left the values as they were.
+    let mut released = Stored { values: earlier_values, ..stored.clone() };
+    assert_eq!(restart_after(&mut released, &[event("b", 4, 120)]).removed_from, Offset(103));
+
+    restart_after(&mut stored, &[event("b", 4, 500)]);
+    assert_eq!(stored.values.len(), 1);
+}
+
+#[test]
 fn windows_past_retention_go_as_one_range() {
     let window = Some(WindowKind::Tumble { size: 50 });
     let definition = Shape { window, retention: Some(100), ..shape() }.definition();
