@@ -17,8 +17,11 @@ use crate::ingest::streams::Streams;
 use crate::peer::backup::Keep;
 use crate::peer::{PeerError, Peers};
 
-/// The interval at which damage is published.
+/// The interval at which damage is published. Each look visits all replicas, so the interval is
+/// at least [`PUBLISH_INTERVAL_EACH`] for each group, up to a limit.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(200);
+const PUBLISH_INTERVAL_EACH: Duration = Duration::from_millis(1);
+const PUBLISH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The interval between attempts to repair, which doubles while they fail.
 const REPAIR_INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -69,7 +72,9 @@ impl Repairer {
                 None => self.store.damaged_logs().iter().map(|log| log.group()).collect(),
             };
             cluster.set_damaged(cluster.me(), damaged);
-            tokio::time::sleep(PUBLISH_INTERVAL).await;
+            let groups = u32::try_from(cluster.known().placements.len()).unwrap_or(u32::MAX);
+            let interval = groups * PUBLISH_INTERVAL_EACH;
+            tokio::time::sleep(interval.clamp(PUBLISH_INTERVAL, PUBLISH_INTERVAL_MAX)).await;
         }
     }
 
@@ -77,6 +82,11 @@ impl Repairer {
         let mut interval = REPAIR_INTERVAL_MIN;
         loop {
             tokio::time::sleep(interval).await;
+            let cluster = self.peers.cluster();
+            if cluster.damaged_on(cluster.me()).is_empty() {
+                interval = REPAIR_INTERVAL_MIN;
+                continue;
+            }
             let mut has_failed = false;
             for log in self.store.damaged_logs() {
                 let segments = Arc::clone(&log.view().segments);

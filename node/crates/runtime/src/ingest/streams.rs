@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use alluvium_base::clock;
-use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber};
+use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::DroppedStream;
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::time::Time;
@@ -117,6 +117,7 @@ pub struct Streams {
     served: ArcSwap<BTreeMap<String, Arc<ServedStream>>>,
     /// Dropped streams too, under their keys.
     stored: ArcSwap<BTreeMap<String, Arc<ServedStream>>>,
+    by_id: ArcSwap<BTreeMap<StreamId, Arc<ServedStream>>>,
     partitions: ArcSwap<BTreeMap<GroupId, Arc<PartitionHandle>>>,
     catalog: ArcSwap<BTreeMap<String, Arc<Stream>>>,
 }
@@ -148,6 +149,11 @@ impl Streams {
         candidates.find(|it| it.stream.id == stream.id).cloned()
     }
 
+    /// Looks up a stream by id.
+    pub fn with_id(&self, id: StreamId) -> Option<Arc<ServedStream>> {
+        self.by_id.load().get(&id).cloned()
+    }
+
     /// Looks up a partition by its group.
     pub fn partition(&self, group: GroupId) -> Option<Arc<PartitionHandle>> {
         self.partitions.load().get(&group).cloned()
@@ -175,6 +181,7 @@ impl Streams {
         let mut served = stored.clone();
         served.retain(|name, _| !DroppedStream::is_key(name));
         let catalog = served.iter().map(|(name, it)| (name.clone(), it.stream.clone())).collect();
+        self.by_id.store(Arc::new(served.values().map(|it| (it.stream.id, it.clone())).collect()));
         self.partitions.store(Arc::new(partitions));
         self.stored.store(Arc::new(stored));
         self.served.store(Arc::new(served));

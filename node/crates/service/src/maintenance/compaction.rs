@@ -85,13 +85,24 @@ impl Leftovers {
 pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
     let mut tables: BTreeMap<StreamId, Rounds> = BTreeMap::new();
     let mut leftovers = Leftovers::default();
+    let mut streams = Arc::default();
+    let mut listed = Stopwatch::start();
+    let mut candidates = Vec::new();
     while !node.is_stopping() {
         leftovers.erase(&node, &dataflows).await;
-        let streams = node.streams.all();
-        let ids = BTreeSet::from_iter(streams.values().map(|served| served.stream.id));
-        tables.retain(|id, _| ids.contains(id));
-        for served in streams.values() {
-            let Some(interval) = round_interval(served) else { continue };
+
+        // Most streams need no rounds. Only the first trim of a log changes that without notice.
+        if !Arc::ptr_eq(&streams, &node.streams.all()) || CHANGE_LOG_INTERVAL <= listed.elapsed() {
+            (streams, listed) = (node.streams.all(), Stopwatch::start());
+            let intervals =
+                streams.values().filter_map(|it| Some((round_interval(it)?, it.clone())));
+            candidates = intervals.collect();
+            tables.retain(|id, _| node.streams.with_id(*id).is_some());
+        }
+        for &(interval, ref served) in &candidates {
+            // A log has spent its first interval waiting for the list.
+            let is_new_log = !served.stream.definition.schema.is_table()
+                && !tables.contains_key(&served.stream.id);
             let first = || Rounds {
                 last: Stopwatch::start(),
                 has_succeeded: false,
@@ -99,7 +110,7 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
             };
             let rounds = tables.entry(served.stream.id).or_insert_with(first);
             let wait = if rounds.has_succeeded { interval } else { interval.min(RETRY_DELAY) };
-            if wait <= rounds.last.elapsed() {
+            if is_new_log || wait <= rounds.last.elapsed() {
                 let outcome = round(&node, &dataflows, served, &mut rounds.erased).await;
                 if let Err(error) = &outcome {
                     let table = &served.stream.definition.name;

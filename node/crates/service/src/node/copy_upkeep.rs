@@ -147,10 +147,9 @@ impl CopyUpkeep {
 
     /// Subscribes to the end of each local replica that the copy reads.
     fn local_ends(&self, status: &CopyStatus) -> Vec<watch::Receiver<Offset>> {
-        let streams = self.node.streams.all();
-        let frontiers = &status.progress.frontiers;
-        let sources = streams.values().filter(|served| frontiers.contains_key(&served.stream.id));
-        let partitions = sources.flat_map(|served| &served.partitions);
+        let ids = status.progress.frontiers.keys();
+        let sources = Vec::from_iter(ids.filter_map(|id| self.node.streams.with_id(*id)));
+        let partitions = sources.iter().flat_map(|served| &served.partitions);
         let ends = partitions.filter_map(|partition| match &partition.serving {
             Serving::Running { advanced, .. } => Some(advanced.subscribe()),
             Serving::Damaged { .. } | Serving::Remote => None,

@@ -25,8 +25,7 @@ impl Lag {
     pub fn of(streams: &Streams, status: &CopyStatus, now: Time) -> Lag {
         let progress = &status.progress;
         let mut lag = Lag::default();
-        let all = streams.all();
-        for served in all.values().filter(|it| progress.frontiers.contains_key(&it.stream.id)) {
+        for served in progress.frontiers.keys().filter_map(|id| streams.with_id(*id)) {
             for partition in &served.partitions {
                 let Some(log) = partition.log().filter(|_| partition.is_here()) else {
                     lag.add_remote(status, served.stream.id, partition.number);
