@@ -52,6 +52,9 @@ class Consumer(Resuming[Events]):
         elif start != "now":
             raise ValueError('start is "start", "now", a datetime or a Frontier')
         self._after: Frontier | None = None
+        if start == "now":
+            # The node's first frontier fixes the start, so that no later append is missed.
+            self._read_ahead()
 
     def commit(self, events: Events) -> None:
         """Stores in the cluster that these events, and all before them, have been processed."""

@@ -21,6 +21,8 @@ class Resuming(ABC, Generic[T]):
         self._closed = threading.Event()
         self._call: Any = None
         self._items = self._resume()
+        #: The outcome of `_read_ahead`, until the iteration reaches it.
+        self._ahead: list[T | Error] = []
 
     @abstractmethod
     def _start(self) -> dict[str, Any]:
@@ -38,7 +40,21 @@ class Resuming(ABC, Generic[T]):
         return self
 
     def __next__(self) -> T:
-        return next(self._items)
+        if self._ahead and self._closed.is_set():
+            raise StopIteration
+        if not self._ahead:
+            return next(self._items)
+        item = self._ahead.pop()
+        if isinstance(item, Error):
+            raise item
+        return item
+
+    def _read_ahead(self) -> None:
+        """Waits for the first item. An error is raised only by the iteration."""
+        try:
+            self._ahead.append(next(self._items))
+        except Error as error:
+            self._ahead.append(error)
 
     def close(self) -> None:
         self._closed.set()

@@ -15,7 +15,7 @@ use alluvium_service::client::{ClientContext, Protocol};
 use alluvium_service::node::Node;
 use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
 use alluvium_service::subscription;
-use alluvium_service::view::{self, ViewReader, VisibleRows};
+use alluvium_service::view::{self, Begin, ViewReader, VisibleRows};
 use futures::{StreamExt, TryFutureExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -138,12 +138,22 @@ impl Query for QueryService {
         let requested = convert::subscribe(request);
         self.learn_view(&requested.view).await?;
         let (parts, responses) = mpsc::channel(BATCHES_BUFFERED);
+        let is_from_now = requested.from == Begin::Now;
         let serving = self.node.clone();
         let (node, view) = (self.node.clone(), requested.view.clone());
         self.node.query_runtime.spawn(async move {
             subscribe_to_view(&serving, &requested, &[], filter, parts).await;
         });
-        let responses = ReceiverStream::new(responses).flat_map(|message| {
+
+        // The first message follows the choice of the starting point, and the call returns only
+        // then, so that the client's next write arrives as a change. An error stays in the stream.
+        // Only a subscriber from now would miss that write, so no other risks the call's timeout.
+        let mut responses = ReceiverStream::new(responses).peekable();
+        tokio::select! {
+            _ = Pin::new(&mut responses).peek() => {}
+            () = tokio::time::sleep(node.limits.call_timeout / 2), if !is_from_now => {}
+        }
+        let responses = responses.flat_map(|message| {
             let responses: Vec<_> = match message {
                 Ok(message) => convert::subscribe_responses(message).into_iter().map(Ok).collect(),
                 Err(error) => vec![Err(status::view_status(error))],

@@ -43,6 +43,7 @@ use crate::notices::CallNotices;
 
 /// The path of Flight's call for updates and bulk loads.
 const DO_PUT: &str = "/arrow.flight.protocol.FlightService/DoPut";
+const SUBSCRIBE: &str = "/alluvium.v1.Query/Subscribe";
 
 /// The top-level service of the client port.
 #[derive(Clone)]
@@ -134,7 +135,10 @@ fn timeout(limits: &Limits, path: &str, rule: Rule) -> Option<Duration> {
     match (path, rule) {
         // A bulk load responds only after its last batch.
         (DO_PUT, _) => None,
-        (_, Rule::Statement) => Some(limits.call_timeout.max(limits.query_timeout)),
+        // A subscription waits for its view, as a statement does.
+        (_, Rule::Statement) | (SUBSCRIBE, _) => {
+            Some(limits.call_timeout.max(limits.query_timeout))
+        }
         _ => Some(limits.call_timeout),
     }
 }
