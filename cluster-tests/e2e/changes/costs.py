@@ -20,9 +20,9 @@ from peers.local_nodes import REPETITIONS, Node, cluster, head, median, row, sec
 
 JOIN = "SELECT name, max(score) AS score FROM plays JOIN players USING (player) GROUP BY name"
 FOLD = "SELECT player, max(score) AS score FROM plays GROUP BY player"
-#: A binary and its flags. A view gets a change log from its first subscriber.
+#: A binary and its flags. A view gets a change log from its first subscriber, from version 11 on.
 KINDS = {
-    "without a log": (os.environ["ALLUVIUM_BIN"], "--subscription-history=0s"),
+    "without a log": (os.environ["ALLUVIUM_BIN"], "--hold-cluster-version=10"),
     "with a log": (os.environ["ALLUVIUM_BIN"],),
     **({"released": (os.environ["ALLUVIUM_OLD_BIN"],)} if "ALLUVIUM_OLD_BIN" in os.environ else {}),
 }

@@ -27,6 +27,8 @@ CREATE MATERIALIZED VIEW v WITH (history = '1 hour') AS
   SELECT id, balance, version, name FROM accounts JOIN owners USING (id)
 """
 
+WITHOUT_HISTORY = SCHEMA.replace("WITH (history = '1 hour')", "")
+
 # The triggers record every row that the sink writes, and each table in which it stages a snapshot.
 TARGET = """
 CREATE TABLE copy (id INT PRIMARY KEY, balance BIGINT, version BIGINT, name TEXT);
@@ -60,12 +62,12 @@ def is_balanced(rows):
 
 
 class Kills(unittest.TestCase):
-    def start(self, node_count):
+    def start(self, node_count, schema=SCHEMA):
         self.postgres = self.enterContext(Postgres())
         self.postgres.sql(TARGET)
         self.nodes = [Node(f"--name=n{it}", allow(self.postgres)) for it in range(node_count)]
         self.enterContext(started(self.nodes))
-        for statement in [*SCHEMA.split(";"), self.postgres.server("app")]:
+        for statement in [*schema.split(";"), self.postgres.server("app")]:
             self.nodes[0].sql(statement)
         self.nodes[0].sql("IMPORT FOREIGN SCHEMA public FROM SERVER app INTO public")
         self.nodes[0].sql("CREATE SINK copy FROM v INTO copy")
@@ -111,6 +113,37 @@ class Kills(unittest.TestCase):
         repeated = "SELECT id, version FROM writes GROUP BY 1, 2 HAVING count(*) > 1"
         self.assertEqual(self.postgres.sql(repeated), [])
         self.assertEqual(self.postgres.sql(SNAPSHOTS), [(1,)])
+
+    def resume_after(self, change):
+        [node] = self.nodes
+        with killed(node):
+            pass
+        node.sql(change)
+        self.await_sink()
+        # A sink that had miscounted its rows would compare them after this kill.
+        with killed(node):
+            pass
+        node.sql(change)
+        self.await_sink()
+        self.assertEqual(self.postgres.sql(SNAPSHOTS), [(1,)])
+
+    def test_the_sink_of_a_view_without_history_resumes(self):
+        self.start(1, WITHOUT_HISTORY)
+        self.resume_after("UPDATE accounts SET version = version + 1")
+
+    def test_the_sink_of_a_table_resumes(self):
+        schema = """CREATE TABLE v (id INT PRIMARY KEY, balance BIGINT, version BIGINT, name TEXT);
+            INSERT INTO v VALUES (1, 0, 0, 'a')"""
+        self.start(1, schema)
+        self.resume_after("UPDATE v SET version = version + 1")
+
+    def test_the_sink_of_a_fold_resumes(self):
+        schema = """CREATE STREAM entries (id INT, amount BIGINT);
+            INSERT INTO entries VALUES (1, 1), (2, 1), (3, 1);
+            CREATE MATERIALIZED VIEW v AS SELECT id, min(amount) AS balance, count(*) AS version,
+              'a' AS name FROM entries GROUP BY id HAVING min(amount) > 0"""
+        self.start(1, schema)
+        self.resume_after("INSERT INTO entries VALUES (1, 1), (2, 0), (4, 1), (5, 0)")
 
     def test_a_sink_is_fenced_and_repairs_its_target(self):
         self.start(1)

@@ -13,7 +13,7 @@ from federation.servers import Node, allow, once_available, until, until_redunda
 from transactions.cluster import killed, started
 
 from .follower import Follower
-from .test_kills import ACCOUNTS, KILLS, SCHEMA, is_balanced, transfer
+from .test_kills import ACCOUNTS, KILLS, SCHEMA, WITHOUT_HISTORY, is_balanced, transfer
 
 FILES = "INTO 'out' WITH (mode = 'changes', interval = '100ms')"
 FRONTIER = b"alluvium.frontier.v1"
@@ -117,6 +117,22 @@ class Sinks(unittest.TestCase):
         self.assertEqual(versions, sorted([0, 1, 2, 3, 4] * ACCOUNTS))
         accepted = [(it.id, it.body) for it in self.receiver.requests if it.status == 200]
         self.assertIn((refused.id, refused.body), accepted)
+
+    def test_a_webhook_resumes_a_view_without_history(self):
+        self.receiver = self.enterContext(Receiver())
+        node = self.enterContext(Node(allow(self.receiver)))
+        for statement in WITHOUT_HISTORY.split(";"):
+            node.sql(statement)
+        node.sql(f"CREATE SINK hook FROM v INTO '{self.receiver.url}/'")
+        until(lambda: len(self.posted()) == ACCOUNTS)
+        self.receiver.response = (503, {})
+        for version in (1, 2, 3):
+            node.sql(f"UPDATE accounts SET version = {version} WHERE id = 1")
+            Follower([node], "v").catch_up()
+        with killed(node):
+            self.receiver.response = (200, {})
+        until(lambda: self.posted()[-1][3] == 3)
+        self.assertEqual([change[3] for change in self.posted()[ACCOUNTS:]], [0, 1, 1, 2, 2, 3])
 
     def test_a_file_of_another_runner_fences_the_sink(self):
         node = self.start(1)

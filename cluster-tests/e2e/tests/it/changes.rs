@@ -12,6 +12,11 @@ async fn a_change_log_adds_up_to_its_view() -> Result<()> {
 }
 
 #[tokio::test]
+async fn subscriptions_begin_with_their_call_and_resume_without_a_history() -> Result<()> {
+    run(&["unittest", "changes.test_subscribers"]).await
+}
+
+#[tokio::test]
 async fn subscribers_and_sinks_resume_through_kills() -> Result<()> {
     run_with_postgres("changes.test_kills").await
 }

@@ -117,8 +117,8 @@ async fn subscribers_of_a_log_outlive_the_node_of_a_shard() -> Result<()> {
 }
 
 async fn follow_seats(has_log: bool) -> Result<()> {
-    let history = ("ALLUVIUM_SUBSCRIPTION_HISTORY", if has_log { "1h" } else { "0s" });
-    let mut cluster = Cluster::start_on_loopback(3, &[history]).await?;
+    let held = Vec::from_iter((!has_log).then_some(("ALLUVIUM_HOLD_CLUSTER_VERSION", "10")));
+    let mut cluster = Cluster::start_on_loopback(3, &held).await?;
     let (client, other) = (cluster.client(0).await?, cluster.client(1).await?);
     let statements = [
         "CREATE STREAM seats (seat BIGINT, label TEXT)",

@@ -3,7 +3,8 @@
 //! | [`WEIGHT`] | [`SNAPSHOT`] | the record's [`DATA`] |
 //! |---|---|---|
 //! | not 0 | null | a row, of which the view gains that many copies, or loses them if negative |
-//! | not 0 | an offset | a row, of which the view had that many copies at that offset |
+//! | negative | [`DROPPED`] | the same, but subscribers are not told: retention has dropped it |
+//! | not 0 | another offset | a row, of which the view had that many copies at that offset |
 //! | 0 | null | a [`Mark`], which ends a step |
 //!
 //! Invariant: at a mark, the view's rows are those of the mark's snapshot, plus all changes from
@@ -40,6 +41,10 @@ pub const SNAPSHOT: &str = "snapshot";
 pub const WEIGHT: &str = "weight";
 /// The column with an encoded row or mark.
 pub const DATA: &str = "data";
+
+/// Marks a row that the view's retention has dropped. No snapshot has this offset, because a log
+/// opens with a mark. Only an implicit log has such records.
+pub const DROPPED: Offset = Offset::ZERO;
 
 /// Epochs reach JavaScript as numbers, which are exact up to this one.
 pub const EPOCH_MAX: u64 = (1 << 53) - 1;

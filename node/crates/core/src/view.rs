@@ -70,6 +70,8 @@ pub struct ChangeLog {
     pub id: u64,
     /// The time for which a change stays in the log.
     pub history: Duration,
+    /// The time at which a subscriber has last renewed an implicit log. It is 0 for any other.
+    pub renewed_at: Time,
 }
 
 impl ChangeLog {
@@ -78,10 +80,16 @@ impl ChangeLog {
     /// The ids below this are those of implicit logs.
     pub const FIRST_DECLARED_ID: u64 = 1 << 32;
 
+    /// Returns the log of a view with the option `history`.
+    #[must_use]
+    pub fn declared(id: u64, history: Duration) -> ChangeLog {
+        ChangeLog { id, history, renewed_at: Time(0) }
+    }
+
     /// Returns the log that a generation without the option `history` gets for its subscribers.
     #[must_use]
-    pub fn implicit(generation: ViewId, history: Duration) -> ChangeLog {
-        ChangeLog { id: 1 + generation.0 % (ChangeLog::FIRST_DECLARED_ID - 1), history }
+    pub fn implicit(generation: ViewId, history: Duration, renewed_at: Time) -> ChangeLog {
+        ChangeLog { id: 1 + generation.0 % (ChangeLog::FIRST_DECLARED_ID - 1), history, renewed_at }
     }
 
     /// Returns true for an [implicit](ChangeLog::implicit) log.

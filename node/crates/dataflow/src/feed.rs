@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use alluvium_core::ids::StreamId;
@@ -18,9 +18,10 @@ use alluvium_formats::rows::own_bytes;
 use alluvium_views::dataflow::Changes;
 use arrow::array::UInt32Array;
 use arrow::compute::take_record_batch;
+use arrow::error::ArrowError;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{Interval, MissedTickBehavior};
+use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use crate::routing::{Key, KeyIndex};
 
@@ -45,6 +46,8 @@ type Latest = Option<Arc<BTreeMap<StreamId, Frontier>>>;
 pub enum Update {
     /// The changes of one step.
     Rows(Arc<Changes>),
+    /// The rows that retention drops from a view with a change log. Only its writer needs them.
+    Dropped(Arc<Changes>),
     /// The changes so far lead to the result at these frontiers.
     Reached(Arc<BTreeMap<StreamId, Frontier>>),
     /// The subscriber was too slow, and later changes are lost to it.
@@ -105,6 +108,8 @@ pub struct Feed {
     /// Shared with each subscriber that has a key, so its references count them.
     latest: Arc<Mutex<Latest>>,
     backlog: Option<Arc<Backlog>>,
+    /// The time of the first report to a subscriber with a key.
+    origin: Arc<OnceLock<Instant>>,
 }
 
 /// The receiving end of one subscriber.
@@ -122,6 +127,8 @@ struct Progress {
     /// The value of `latest` at the previous report, or when the subscriber joined.
     reported: Latest,
     interval: Interval,
+    /// Reports are due at whole seconds after this time, so that many share a write to a socket.
+    origin: Arc<OnceLock<Instant>>,
 }
 
 impl Backlog {
@@ -165,7 +172,8 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// Queues an update. Returns true if it has the first rows since the last frontiers.
+    /// Queues an update, and wakes nobody. Returns true if it has the first rows since the last
+    /// frontiers.
     fn push(&self, waiting: &Arc<Waiting>, numbers: Option<Vec<u32>>) -> bool {
         let mut state = self.state.lock();
         if state.has_overflowed || BACKLOG_BYTES_MAX < state.bytes {
@@ -178,7 +186,6 @@ impl Queue {
         state.awaits_frontiers = has_rows;
         state.bytes += waiting.bytes;
         state.updates.push_back((Arc::clone(waiting), numbers));
-        self.changed.notify_one();
         is_first
     }
 }
@@ -207,7 +214,9 @@ impl Feed {
         let mut interval = tokio::time::interval(PROGRESS_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let reported = self.latest.lock().clone();
-        let progress = Progress { latest: Arc::clone(&self.latest), reported, interval };
+        let origin = Arc::clone(&self.origin);
+        let latest = Arc::clone(&self.latest);
+        let progress = Progress { latest, reported, interval, origin };
         Updates { queue, progress: Some(progress) }
     }
 
@@ -219,13 +228,34 @@ impl Feed {
 
     /// Sends an update. `update` is not called if there is no subscriber.
     pub fn send(&mut self, update: impl FnOnce() -> Update) {
+        self.deliver(update, true);
+    }
+
+    /// Sends the last changes of a step and its frontiers. A subscriber with a key is woken once.
+    pub fn end_step(&mut self, changes: Vec<Changes>, frontiers: BTreeMap<StreamId, Frontier>) {
+        for part in changes {
+            self.deliver(|| Update::Rows(Arc::new(part)), false);
+        }
+        self.send(|| Update::Reached(Arc::new(frontiers)));
+    }
+
+    /// Returns the changes that have the key of some subscriber.
+    ///
+    /// # Errors
+    /// Fails if a column cannot be converted to a key's type.
+    pub fn wanted(&self, changes: &Changes) -> Result<Changes, ArrowError> {
+        take(changes, self.keyed.wanted(&changes.rows)?)
+    }
+
+    /// Queues an update. `wakes` is false if subscribers with a key may wait for the frontiers.
+    fn deliver(&mut self, update: impl FnOnce() -> Update, wakes: bool) {
         self.forget_departed();
         let Some(backlog) = self.backlog.as_ref().filter(|_| self.has_subscribers()) else {
             return;
         };
         let update = update();
         let mut bytes = MESSAGE_BYTES;
-        if let Update::Rows(changes) = &update {
+        if let Update::Rows(changes) | Update::Dropped(changes) = &update {
             // Shedding comes first, so that one large step cuts off no subscriber that keeps up.
             backlog.shed();
             bytes += own_bytes(&changes.rows);
@@ -234,7 +264,8 @@ impl Feed {
         let waiting = Arc::new(Waiting { update, bytes, backlog: Arc::clone(backlog) });
         push_to(self.unkeyed.iter(), &waiting);
         match &waiting.update {
-            Update::Rows(changes) => self.route(changes, &waiting),
+            Update::Rows(changes) => self.route(changes, &waiting, wakes),
+            Update::Dropped(_) => {}
             Update::Reached(frontiers) => {
                 // This comes first, so that a report is never older than frontiers from the queue.
                 *self.latest.lock() = Some(Arc::clone(frontiers));
@@ -248,7 +279,7 @@ impl Feed {
     }
 
     /// Queues changes for the subscribers whose keys they have.
-    fn route(&mut self, changes: &Changes, waiting: &Arc<Waiting>) {
+    fn route(&mut self, changes: &Changes, waiting: &Arc<Waiting>, wakes: bool) {
         let Ok(routed) = self.keyed.route(&changes.rows) else {
             // Any of the subscribers may have lost a row.
             for queue in self.keyed.subscribers().filter_map(Weak::upgrade) {
@@ -260,6 +291,9 @@ impl Feed {
             let Some(queue) = subscriber.upgrade() else { continue };
             if queue.push(waiting, Some(numbers)) {
                 self.woken.push(Weak::clone(subscriber));
+            }
+            if wakes {
+                queue.changed.notify_one();
             }
         }
     }
@@ -281,6 +315,7 @@ impl Feed {
 fn push_to<'a>(queues: impl Iterator<Item = &'a Weak<Queue>>, waiting: &Arc<Waiting>) {
     for queue in queues.filter_map(Weak::upgrade) {
         queue.push(waiting, None);
+        queue.changed.notify_one();
     }
 }
 
@@ -319,10 +354,8 @@ impl Updates {
             tokio::select! {
                 biased;
                 () = self.queue.changed.notified() => continue,
-                _ = progress.interval.tick() => {}
+                due = progress.interval.tick() => progress.schedule_after(due),
             }
-            let shared = PROGRESS_INTERVAL_EACH * Arc::strong_count(&progress.latest) as u32;
-            progress.interval.reset_after(shared.clamp(PROGRESS_INTERVAL, PROGRESS_INTERVAL_MAX));
             if let Some(update) = progress.report(&self.queue) {
                 return Some(update);
             }
@@ -331,6 +364,15 @@ impl Updates {
 }
 
 impl Progress {
+    /// Sets the time of the report after the one that was due at `last`.
+    fn schedule_after(&mut self, last: Instant) {
+        let shared = PROGRESS_INTERVAL_EACH * Arc::strong_count(&self.latest) as u32;
+        let due = last + shared.clamp(PROGRESS_INTERVAL, PROGRESS_INTERVAL_MAX);
+        let origin = *self.origin.get_or_init(|| last);
+        let seconds = due.duration_since(origin).as_secs();
+        self.interval.reset_at(origin + Duration::from_secs(seconds));
+    }
+
     /// Returns the feed's frontiers, if they are new and the subscriber has all rows before them.
     fn report(&mut self, queue: &Queue) -> Option<Update> {
         // The rows before these frontiers have been queued by now, so they are read first.
@@ -348,9 +390,13 @@ impl Progress {
 
 /// Returns the update that has only the rows with these numbers.
 fn selected(changes: &Changes, numbers: Vec<u32>) -> Update {
-    let weights = numbers.iter().map(|number| changes.weights[*number as usize]).collect();
-    match take_record_batch(&changes.rows, &UInt32Array::from(numbers)) {
-        Ok(rows) => Update::Rows(Arc::new(Changes { rows, weights })),
+    match take(changes, numbers) {
+        Ok(changes) => Update::Rows(Arc::new(changes)),
         Err(error) => Update::Interrupted(error.to_string().into()),
     }
+}
+
+fn take(changes: &Changes, numbers: Vec<u32>) -> Result<Changes, ArrowError> {
+    let weights = numbers.iter().map(|number| changes.weights[*number as usize]).collect();
+    Ok(Changes { rows: take_record_batch(&changes.rows, &UInt32Array::from(numbers))?, weights })
 }

@@ -50,6 +50,7 @@ struct Gathered {
     /// The earliest frontiers at which all shards can still meet.
     target: Frontiers,
     changes: Vec<Changes>,
+    dropped: Vec<Arc<Changes>>,
     bytes: usize,
     bytes_max: usize,
 }
@@ -102,6 +103,7 @@ pub async fn subscribe(
             shards: shards.map(|updates| Shard { updates, stop: stop.clone() }).collect(),
             target: frontiers.clone(),
             changes: Vec::new(),
+            dropped: Vec::new(),
             bytes: 0,
             bytes_max: BACKLOG_BYTES_MAX.min(dataflows.step_bytes_max),
         };
@@ -143,7 +145,8 @@ impl Relay {
                 () = tokio::time::sleep(CHECK_INTERVAL) => self.check_holders()?,
             }
             self.align().await?;
-            if published != self.gathered.target || !self.gathered.changes.is_empty() {
+            let Gathered { target, changes, dropped, .. } = &self.gathered;
+            if published != *target || !changes.is_empty() || !dropped.is_empty() {
                 published.clone_from(&self.gathered.target);
                 self.publish().await?;
             }
@@ -187,6 +190,9 @@ impl Relay {
             let changes = blocking(move || plan.graph.output.net(parts)).await??;
             self.feed.send(|| Update::Rows(Arc::new(changes)));
         }
+        for rows in self.gathered.dropped.drain(..) {
+            self.feed.send(|| Update::Dropped(rows));
+        }
         self.feed.send(|| Update::Reached(Arc::new(self.gathered.target.clone())));
         Ok(())
     }
@@ -218,6 +224,11 @@ impl Gathered {
                 self.shards[shard].stop = None;
                 self.bytes += own_bytes(&changes.rows);
                 self.changes.push(Arc::unwrap_or_clone(changes));
+            }
+            Update::Dropped(changes) => {
+                self.shards[shard].stop = None;
+                self.bytes += own_bytes(&changes.rows);
+                self.dropped.push(changes);
             }
             Update::Reached(frontiers) => {
                 merge(&mut self.target, &frontiers);

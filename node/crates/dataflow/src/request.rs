@@ -17,11 +17,12 @@
 //! An update, in response to a request of that version:
 //!
 //! ```text
-//! kind u8 | then, for the kinds 1 to 4:
+//! kind u8 | then, for the kinds 1 to 5:
 //! rows:        list of (weight i64) | Arrow IPC stream bytes
 //! reached:     frontiers
 //! overflow:    nothing
 //! interrupted: reason text
+//! dropped:     as rows; only for a view with a change log, and so from cluster version 11 on
 //! ```
 
 use std::collections::BTreeMap;
@@ -172,8 +173,8 @@ impl ShardId {
 pub fn encode_update(update: &Update) -> Bytes {
     let mut writer = Writer::new();
     match update {
-        Update::Rows(changes) => {
-            writer.u8(1);
+        Update::Rows(changes) | Update::Dropped(changes) => {
+            writer.u8(if matches!(update, Update::Rows(_)) { 1 } else { 5 });
             writer.count(changes.weights.len());
             changes.weights.iter().for_each(|weight| writer.i64(*weight));
             writer.bytes(&wire::encode_batch(&changes.rows));
@@ -195,7 +196,7 @@ pub fn encode_update(update: &Update) -> Bytes {
 pub fn decode_update(bytes: &Bytes, schema: &SchemaRef) -> Result<Update, Malformed> {
     let reader = &mut Reader::new(bytes);
     let update = match reader.u8()? {
-        1 => {
+        kind @ (1 | 5) => {
             let weights = (0..reader.count(8)?).map(|_| reader.i64());
             let weights = weights.collect::<Result<Vec<_>, _>>()?;
             let rows = decode_rows(bytes.slice_ref(reader.bytes()?), schema)
@@ -203,7 +204,8 @@ pub fn decode_update(bytes: &Bytes, schema: &SchemaRef) -> Result<Update, Malfor
             if rows.num_rows() != weights.len() {
                 return Err(Malformed::inconsistent("the rows and their weights differ in number"));
             }
-            Update::Rows(Arc::new(Changes { rows, weights }))
+            let update = if kind == 1 { Update::Rows } else { Update::Dropped };
+            update(Arc::new(Changes { rows, weights }))
         }
         2 => Update::Reached(Arc::new(decode_positions(reader)?)),
         3 => Update::Overflow,

@@ -178,9 +178,25 @@ impl<T> KeyIndex<T> {
         self.tables.retain(|table| !table.ids.is_empty());
     }
 
+    /// Returns the numbers of the rows that have the key of some subscriber.
+    pub(crate) fn wanted(&self, rows: &RecordBatch) -> Result<Vec<u32>, ArrowError> {
+        let mut is_wanted = vec![false; rows.num_rows()];
+        for table in &self.tables {
+            let encoded = table.columns.encode(rows)?;
+            for (is_wanted, row) in is_wanted.iter_mut().zip(&encoded) {
+                *is_wanted |= table.ids.contains_key(row.data());
+            }
+        }
+        Ok((0..)
+            .zip(is_wanted)
+            .filter_map(|(number, is_wanted)| is_wanted.then_some(number))
+            .collect())
+    }
+
     /// Returns each subscriber whose key some of the rows have, with the numbers of those rows.
     pub(crate) fn route(&self, rows: &RecordBatch) -> Result<Vec<(&T, Vec<u32>)>, ArrowError> {
-        let mut routed: HashMap<u64, Vec<u32>> = HashMap::new();
+        // In the order of their ids, subscribers are close to each other in memory.
+        let mut routed: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
         for table in &self.tables {
             let encoded = table.columns.encode(rows)?;
             for (number, row) in (0..).zip(encoded.iter()) {

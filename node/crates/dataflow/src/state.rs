@@ -299,7 +299,8 @@ impl State {
         self.feed = feed;
         self.status().rates.add(&emitted, dataflows.now());
         if is_sent {
-            self.feed.send(|| Update::Rows(Arc::new(changes)));
+            let update = if is_dropping { Update::Dropped } else { Update::Rows };
+            self.feed.send(|| update(Arc::new(changes)));
         }
         self.status().progress.clone_from(&progress);
         self.progress = Some(progress);

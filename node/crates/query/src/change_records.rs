@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use alluvium_core::change_log::{DATA, LAYOUT, Mark, SNAPSHOT, WEIGHT};
+use alluvium_core::change_log::{DATA, DROPPED, LAYOUT, Mark, SNAPSHOT, WEIGHT};
 use alluvium_core::ids::Offset;
 use alluvium_core::time::Time;
 use alluvium_formats::columns::{APPENDED_AT, OFFSET};
@@ -190,7 +190,7 @@ impl Records {
         self.weight(index) == 0
     }
 
-    /// Returns true if a record is a change of the view.
+    /// Returns true if a record is a change of which subscribers are told.
     #[must_use]
     pub fn is_change(&self, index: usize) -> bool {
         !self.is_mark(index) && self.snapshots.is_null(index)
@@ -212,20 +212,26 @@ impl Records {
     /// Returns the rows of some records.
     #[must_use]
     pub fn rows(&self, indexes: &[usize]) -> EncodedRows {
+        if let Some(&first) = indexes.first()
+            && indexes.iter().copied().eq(first..first + indexes.len())
+        {
+            let data = self.rows.data.slice(first, indexes.len());
+            return EncodedRows { data, weights: self.rows.weights.slice(first, indexes.len()) };
+        }
         let data = indexes.iter().map(|&index| Some(self.rows.data.value(index)));
         let weights = indexes.iter().map(|&index| self.weight(index));
         EncodedRows { data: data.collect(), weights: weights.collect() }
     }
 
-    /// Returns the changes, and the rows of a step's snapshot.
+    /// Returns the changes, the dropped rows, and the rows of a step's snapshot.
     pub(crate) fn terms_of(&self, step: &Step) -> Result<EncodedRows, SqlError> {
         if self.layouts.iter().any(|layout| layout != Some(step.layout)) {
             return Err(damaged("a record has other columns than its step"));
         }
-        let wanted = Some(to_i64(step.mark.snapshot));
+        let wanted = [step.mark.snapshot, DROPPED].map(|offset| Some(to_i64(offset)));
         let each = self.snapshots.iter().enumerate();
         let is_term =
-            each.map(|(index, snapshot)| Some(self.is_change(index) || snapshot == wanted));
+            each.map(|(index, snapshot)| Some(self.is_change(index) || wanted.contains(&snapshot)));
         self.rows.filter(&is_term.collect())
     }
 }

@@ -28,7 +28,7 @@ pub struct Limits {
     pub connection_calls: u32,
     /// The age at which a connection stops accepting calls, so that the client opens another.
     pub connection_age: Duration,
-    /// The length of the change log that a view gets from its first subscriber. Zero gives it none.
+    /// The length of the change log that a view gets from its first subscriber.
     pub subscription_history: Duration,
 }
 
@@ -47,7 +47,7 @@ impl Limits {
             call_timeout: settings.or_default("call_timeout", duration)?,
             connection_calls: settings.or_default("connection_calls", parse_count)?,
             connection_age: settings.or_default("connection_age", duration)?,
-            subscription_history: settings.or_default("subscription_history", parse_duration)?,
+            subscription_history: settings.or_default("subscription_history", parse_history)?,
         })
     }
 }
@@ -56,6 +56,11 @@ impl Default for Limits {
     fn default() -> Limits {
         Limits::of(&Settings::default()).expect("the defaults are valid")
     }
+}
+
+fn parse_history(text: &str) -> Result<Duration, String> {
+    let history = parse_duration(text)?;
+    if history.as_secs() == 0 { Err("must be at least 1s".into()) } else { Ok(history) }
 }
 
 fn parse_count<T: std::str::FromStr + Default + PartialEq>(text: &str) -> Result<T, String> {

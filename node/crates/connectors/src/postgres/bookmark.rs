@@ -1,5 +1,6 @@
 //! The row in which a sink commits its position together with its changes.
 
+use super::connection::LOCK_CLASS;
 use super::{Connection, identifier, literal};
 use crate::{ConnectorError, Result};
 
@@ -41,7 +42,10 @@ impl Bookmark {
         if holds(format!("{found} IS NULL AND {may_create}")).await? {
             let columns =
                 "sink text PRIMARY KEY, attempt bigint NOT NULL, frontier text, target text";
-            connection.query(&format!("CREATE TABLE IF NOT EXISTS {table} ({columns})")).await?;
+            // Of two sinks that create it at once, one would fail. No sink has a negative key.
+            let lock = format!("SELECT pg_advisory_xact_lock({LOCK_CLASS}, -1)");
+            let create = format!("{lock}; CREATE TABLE IF NOT EXISTS {table} ({columns})");
+            connection.query(&create).await?;
         }
         let may = |privilege: &str| format!("has_table_privilege({found}, '{privilege}')");
         if !holds(["SELECT", "INSERT", "UPDATE"].map(may).join(" AND ")).await? {

@@ -206,7 +206,7 @@ impl Connection {
 }
 
 /// The first half of the keys of advisory locks: "Allu" in ASCII.
-const LOCK_CLASS: u32 = 0x416c_6c75;
+pub(super) const LOCK_CLASS: u32 = 0x416c_6c75;
 
 pub(super) fn failed(settings: &Settings, error: &tokio_postgres::Error) -> ConnectorError {
     let Some(error) = error.as_db_error() else { return unavailable(settings, &root_cause(error)) };

@@ -2,6 +2,7 @@
 
 use arrow::array::RecordBatch;
 use arrow::datatypes::Schema;
+use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
 
 use super::{Connection, RemoteColumn, RemoteTable, identifier, literal, texts};
@@ -106,6 +107,26 @@ impl Target {
         Ok(count.unwrap_or_default())
     }
 
+    /// Returns the indexes of the rows whose keys the table has, in the same spelling.
+    pub async fn existing(
+        &self,
+        connection: &Connection,
+        rows: &RecordBatch,
+    ) -> Result<Vec<usize>> {
+        let keys = select(self.key.iter().map(|at| &self.columns[*at].shown_type));
+        let [names, own, given] = ["", "t.", "k."].map(|table| self.names(table, &self.key));
+        let sql = format!(
+            "SELECT k._alluvium_row FROM ({keys}, generate_series(0, {} - 1)) \
+             k ({names}, _alluvium_row) JOIN {} t ON ({own}) = ({given}) \
+             AND ROW({own})::text = ROW({given})::text",
+            rows.num_rows(),
+            self.table
+        );
+        let found = query(connection, &sql, &rows.project(&self.key)?).await?;
+        let index = |row: &Row| row.try_get(0).map(|index: i32| index.unsigned_abs() as usize);
+        found.iter().map(|row| index(row).map_err(|it| connection.failed(&it))).collect()
+    }
+
     /// Inserts or updates rows with distinct keys.
     pub async fn upsert(&self, connection: &Connection, rows: &RecordBatch) -> Result<()> {
         execute(connection, &self.upsert_of(&self.parameters()), rows).await
@@ -159,10 +180,14 @@ fn select<'a>(types: impl Iterator<Item = &'a String>) -> String {
 }
 
 async fn execute(connection: &Connection, sql: &str, rows: &RecordBatch) -> Result<()> {
+    query(connection, sql, rows).await.map(drop)
+}
+
+async fn query(connection: &Connection, sql: &str, rows: &RecordBatch) -> Result<Vec<Row>> {
     if rows.num_rows() == 0 {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let columns: Vec<_> = rows.columns().iter().map(|it| texts(it)).collect::<Result<_>>()?;
     let parameters: Vec<_> = columns.iter().map(|it| it as &(dyn ToSql + Sync)).collect();
-    connection.client.execute(sql, &parameters).await.map(drop).map_err(|it| connection.failed(&it))
+    connection.client.query(sql, &parameters).await.map_err(|it| connection.failed(&it))
 }

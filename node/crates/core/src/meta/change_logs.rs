@@ -3,13 +3,16 @@
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! name text | log: optional (id u64 | history u64)
+//! name text | log: optional (id u64 | history u64 | renewed_at i64)
 //! ```
+
+use std::time::Duration;
 
 use super::outcome::MetaOutcome;
 use super::view_codec::{decode_change_log, encode_change_log};
 use super::views::Views;
 use crate::codec::{Malformed, Reader, Writer};
+use crate::ids::ViewId;
 use crate::view::{ChangeLog, OPTION_DURATION_MAX, View};
 
 /// Sets the change log of a view's generations that are dataflows. They keep their state.
@@ -22,6 +25,13 @@ pub struct SetChangeLog {
 }
 
 impl SetChangeLog {
+    /// Returns the command that removes an implicit log, unless that is renewed first. It is the
+    /// log with a history of zero.
+    #[must_use]
+    pub fn expire(name: String, log: ChangeLog) -> SetChangeLog {
+        SetChangeLog { name, log: Some(ChangeLog { history: Duration::ZERO, ..log }) }
+    }
+
     pub(super) fn apply(self, views: &mut Views) -> MetaOutcome {
         if self.log.is_some_and(|log| OPTION_DURATION_MAX < log.history) {
             let reason =
@@ -34,17 +44,24 @@ impl SetChangeLog {
             return MetaOutcome::ViewUnknown { name: self.name };
         }
 
-        // An implicit log is for one generation, and yields to any that it has got meanwhile.
-        let implicit = self.log.filter(|log| log.is_implicit());
-        let concerns = |view: &View| {
-            let is_its_own = |log: ChangeLog| {
-                view.definition.options.change_log.is_none()
-                    && log == ChangeLog::implicit(view.id, log.history)
-            };
-            concerns(view) && implicit.is_none_or(is_its_own)
-        };
-        views.change_each(concerns, |view| view.definition.options.change_log = self.log);
+        let after = |view: &View| self.log_after(view.id, view.definition.options.change_log);
+        views.change_each(
+            |view| concerns(view) && after(view) != view.definition.options.change_log,
+            |view| view.definition.options.change_log = after(view),
+        );
         MetaOutcome::ViewAltered
+    }
+
+    /// Returns the log that a generation has after the command.
+    fn log_after(&self, generation: ViewId, present: Option<ChangeLog>) -> Option<ChangeLog> {
+        let Some(log) = self.log.filter(|log| log.is_implicit()) else { return self.log };
+
+        // An implicit log is for one generation, and yields to any other, and to a later renewal.
+        let applies = match present {
+            None => log == ChangeLog::implicit(generation, log.history, log.renewed_at),
+            Some(present) => present.id == log.id && present.renewed_at <= log.renewed_at,
+        };
+        if applies { self.log.filter(|log| !log.history.is_zero()) } else { present }
     }
 
     pub(super) fn encode(&self, writer: &mut Writer) {
@@ -59,5 +76,28 @@ impl SetChangeLog {
         let name = reader.text()?.to_owned();
         let log = if reader.flag()? { Some(decode_change_log(reader)?) } else { None };
         Ok(SetChangeLog { name, log })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::time::Time;
+
+    #[test]
+    fn an_expiry_yields_to_a_renewal_and_to_a_declared_log() {
+        let (view, history) = (ViewId(7), Duration::from_secs(9));
+        let [old, renewed] = [1, 2].map(|time| ChangeLog::implicit(view, history, Time(time)));
+        let declared = ChangeLog::declared(ChangeLog::FIRST_DECLARED_ID, history);
+        let before = [None, Some(old), Some(renewed), Some(declared)];
+
+        let expiry = SetChangeLog::expire("v".into(), old);
+        let after = before.map(|log| expiry.log_after(view, log));
+        assert_eq!(after, [None, None, Some(renewed), Some(declared)]);
+
+        let renewal = SetChangeLog { name: "v".into(), log: Some(renewed) };
+        let after = before.map(|log| renewal.log_after(view, log));
+        assert_eq!(after, [renewed, renewed, renewed, declared].map(Some));
+        assert_eq!(renewal.log_after(ViewId(8), None), None);
     }
 }

@@ -12,7 +12,7 @@
 //!             or for a view that is no dataflow: 9 u8 | indexes: list of index
 //! layered:    nothing, or: 10 u8
 //! delays:     nothing, or: 7 u8 | final_after: optional u64 | idle_after: optional u64
-//! log:        nothing, or: 8 u8 | id u64 | history u64
+//! log:        nothing, or: 8 u8 | id u64 | history u64 | renewed_at i64
 //! dialect:    nothing for the original one, or: 3 u8 | time_zone text
 //! view:       id u64 | created_at i64 | definition
 //! ```
@@ -318,10 +318,15 @@ pub fn decode_view(reader: &mut Reader<'_>) -> Result<View, Malformed> {
 pub(super) fn encode_change_log(writer: &mut Writer, log: ChangeLog) {
     writer.u64(log.id);
     writer.u64(micros(log.history));
+    writer.i64(log.renewed_at.0);
 }
 
 pub(super) fn decode_change_log(reader: &mut Reader<'_>) -> Result<ChangeLog, Malformed> {
-    Ok(ChangeLog { id: reader.u64()?, history: Duration::from_micros(reader.u64()?) })
+    Ok(ChangeLog {
+        id: reader.u64()?,
+        history: Duration::from_micros(reader.u64()?),
+        renewed_at: Time(reader.i64()?),
+    })
 }
 
 pub(crate) fn encode_optional(writer: &mut Writer, value: Option<u64>) {
@@ -371,11 +376,12 @@ mod tests {
         assert_eq!(decode_view_definition(&mut Reader::new(&bytes)).as_ref(), Ok(&definition));
 
         definition.options.change_log =
-            Some(ChangeLog { id: 2, history: Duration::from_micros(3) });
+            Some(ChangeLog { id: 2, history: Duration::from_micros(3), renewed_at: Time(4) });
         let mut writer = Writer::new();
         encode_view_definition(&mut writer, &definition);
         let bytes = writer.finish();
-        assert!(bytes.ends_with(&[8, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 1]));
+        let log = [8, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 1];
+        assert!(bytes.ends_with(&log));
         assert_eq!(decode_view_definition(&mut Reader::new(&bytes)).as_ref(), Ok(&definition));
 
         // A layered dataflow, and a view with an index that is no dataflow.

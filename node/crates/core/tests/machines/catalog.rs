@@ -171,7 +171,7 @@ fn view_commands() -> impl Strategy<Value = MetaCommand> {
         1 => name().prop_map(|name| MetaCommand::ResumeView { name }),
         1 => name().prop_map(|name| MetaCommand::CancelView { name }),
         1 => (name(), option::of(any::<u64>())).prop_map(|(name, id)| {
-            let log = id.map(|id| ChangeLog { id, history: Duration::from_secs(60) });
+            let log = id.map(|id| ChangeLog::declared(id, Duration::from_secs(60)));
             MetaCommand::SetChangeLog(SetChangeLog { name, log })
         }),
         2 => (name(), index_changes())

@@ -6,12 +6,21 @@ use alluvium_core::change_log::Deletions;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::Graph;
 use futures::future::BoxFuture;
 
 use super::Engine;
 use crate::context::past::change_log::PinnedLog;
 use crate::context::past::table_replay::{self, ChangeStream};
 use crate::context::stored::StoredRows;
+
+impl StoredRows {
+    /// Returns the dataflow that computes the rows.
+    #[must_use]
+    pub fn graph(&self) -> &Graph {
+        &self.rows.plan.graph
+    }
+}
 
 impl Engine {
     /// Returns the net changes of a table between two frontiers, or `None` if its log does not have

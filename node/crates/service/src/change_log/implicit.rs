@@ -1,4 +1,4 @@
-//! The change log that a view without the option `history` gets from its first subscriber.
+//! The frontiers of the log that a view without the option `history` gets for its subscribers.
 //!
 //! Such a subscriber must see no difference but that it can resume. Its frontiers therefore have
 //! the offsets of the view's first stream, and the position in the log is the number after the `@`:
@@ -10,40 +10,12 @@
 //! That is more than any generation, and exact as a number in JSON.
 
 use alluvium_core::ids::{Offset, ViewId};
-use alluvium_core::meta::change_logs::SetChangeLog;
-use alluvium_core::meta::version::CHANGE_LOGS;
-use alluvium_core::view::ChangeLog;
 
-use super::engine;
 use super::tail::Position;
-use crate::node::Node;
-use crate::view::ViewReader;
 
 const OFFSET_BITS: u32 = 40;
 const OFFSET_MASK: u64 = (1 << OFFSET_BITS) - 1;
 const MARKER: u64 = 1 << 52;
-
-/// Returns the log of a view, which gets one if it stores rows and has none.
-pub(super) async fn ensure(node: &Node, name: &str) -> Option<ChangeLog> {
-    let present = || node.views.catalog().get(name).cloned();
-    let entry = present()?;
-    let options = &entry.current.definition.options;
-    let history = node.limits.subscription_history;
-    // With a log, the subscribers and sinks of a view would get the rows that its retention drops.
-    if options.change_log.is_some()
-        || options.dataflow && options.retention.is_some()
-        || history.is_zero()
-        || node.cluster.known().version < CHANGE_LOGS
-    {
-        return options.change_log;
-    }
-    node.view_reader.stored(name).ok()??;
-
-    // Subscribers that come at the same time propose the same log.
-    let log = Some(ChangeLog::implicit(entry.current.id, history));
-    engine(node).host().set_change_log(SetChangeLog { name: name.to_owned(), log }).await.ok()?;
-    present()?.current.definition.options.change_log
-}
 
 /// Returns the number that stands for a position.
 pub(super) fn number_of(position: Position) -> ViewId {

@@ -8,12 +8,15 @@
 //! | [`upkeep`] | creates and drops the streams, and runs the tasks of those that this node owns |
 //! | `writer`, `appender` | appends the changes of this node's copy, and snapshots |
 //! | `trimming` | deletes the records that the history no longer needs |
-//! | `tail`, `subscriber` | follows a log for a subscriber or a sink |
-//! | `implicit` | gives a log to a view that has a subscriber, but not the option `history` |
+//! | `start`, `tail`, `subscriber` | follows a log for a subscriber or a sink |
+//! | `lease` | gives a view without the option `history` a log, for as long as it has subscribers |
+//! | `implicit` | encodes the frontiers of such a log |
 //! | [`topic`] | presents a log to Kafka's consumers |
 
 mod appender;
 mod implicit;
+mod lease;
+mod start;
 mod subscriber;
 mod tail;
 pub mod topic;
@@ -24,16 +27,20 @@ mod writer;
 use std::sync::Arc;
 
 use alluvium_core::change_log::{Deletions, Mark};
-use alluvium_core::ids::PartitionNumber;
+use alluvium_core::ids::{PartitionNumber, ViewId};
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::stream::Frontier;
 use alluvium_core::view::{ChangeLog, View};
+use alluvium_dataflow::request::Frontiers;
 use alluvium_query::change_records::RowCodec;
 use alluvium_query::{Engine, SqlError, StoredRows};
 
+use self::tail::Position;
 use crate::node::Node;
 
+pub(crate) use self::lease::is_logged;
 pub use self::subscriber::subscribe_to_view;
-pub(crate) use self::subscriber::{Steps, subscribe_with_log};
+pub(crate) use self::subscriber::{Steps, subscribe_in_steps};
 
 /// The only partition of a log.
 const PARTITION: PartitionNumber = PartitionNumber(0);
@@ -94,6 +101,20 @@ impl LoggedView {
             deletions: engine.deletions_below(&rows),
             rows,
         })
+    }
+
+    /// Returns the frontier of a step as a subscriber gets it, and the number after its `@`.
+    fn shown(&self, position: Position, inputs: &Frontiers) -> (Frontier, ViewId) {
+        if !self.log.is_implicit() {
+            return (position.frontier(), position.epoch);
+        }
+        let frontier = inputs.get(&self.rows.streams()[0].id).cloned().unwrap_or_default();
+        (frontier, implicit::number_of(position))
+    }
+
+    /// Returns true if the frontiers of the view's streams determine its rows.
+    fn has_rows_by_frontier(&self, node: &Node) -> bool {
+        !self.rows.reads_time() && !self.rows.has_erasures(engine(node).host().as_ref())
     }
 
     /// Returns true if a step with this mark and layout is of the view as it is here.

@@ -9,39 +9,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
-use alluvium_core::ids::ViewId;
-use alluvium_core::stream::Frontier;
-use alluvium_core::view::ChangeLog;
-use alluvium_dataflow::maintainer::ends;
-use alluvium_dataflow::request::{Frontiers, includes};
+use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::routing::Key;
 use alluvium_query::change_records::{EncodedRows, Step};
-use alluvium_query::host::Freshness;
 use alluvium_query::{ErrorKind, Followed, Literal, PinnedLog, RowFilter, SqlError};
 use alluvium_runtime::ingest::streams::ServedStream;
 use futures::future::ready;
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use tokio::task::JoinSet;
 
+use super::start::{Search, Start};
 use super::tail::{Item, Position, Tail};
-use super::{LoggedView, PARTITION, engine, implicit};
+use super::{LoggedView, PARTITION, engine, lease};
 use crate::node::Node;
 use crate::view::changes::UPSERT;
 use crate::view::replays::Turn;
 use crate::view::row_sender::{End, RowSender, until_end};
 use crate::view::shared_feeds::{KeyedReader, Next, Publisher, Source};
 use crate::view::{
-    Begin, Parts, Subscribe, ViewAccessError, optional_condition, stored_changes,
-    subscribe_filtered, under_policies,
+    Begin, Parts, Subscribe, optional_condition, subscribe_filtered, under_policies,
 };
-
-/// The longest wait of a new subscriber for the log to have all acknowledged events, and the
-/// bounds of the pause between two looks.
-const CATCH_UP_MAX: Duration = Duration::from_secs(60);
-const PAUSE_MIN: Duration = Duration::from_millis(2);
-const PAUSE_MAX: Duration = Duration::from_millis(200);
-
-/// The same for an implicit log. The subscriber then follows this node's copy, and cannot resume.
-const IMPLICIT_CATCH_UP_MAX: Duration = Duration::from_secs(10);
 
 /// The time for which a subscription outlasts a log or a cluster without a leader.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
@@ -63,15 +50,8 @@ struct Subscription<'a> {
     key: Option<Key>,
 }
 
-/// The step after which a subscription begins.
-struct Start {
-    log: Arc<ServedStream>,
-    records: PinnedLog,
-    step: Step,
-}
-
-/// Streams the changes of a view or table, from its change log if it has one. See
-/// [`subscribe_filtered`] for the parameters.
+/// Streams the changes of a view or table, from a change log if it is a view with stored rows. See
+/// [`subscribe_filtered`] for the parameters. The first message follows the choice of the start.
 pub async fn subscribe_to_view(
     node: &Arc<Node>,
     request: &Subscribe,
@@ -79,14 +59,12 @@ pub async fn subscribe_to_view(
     filter: Option<Arc<RowFilter>>,
     parts: Parts,
 ) {
-    let log = Box::pin(implicit::ensure(node, &request.view)).await;
-    subscribe_with_log(node, log, Steps::Combined, request, parameters, filter, parts).await;
+    subscribe_in_steps(node, Steps::Combined, request, parameters, filter, parts).await;
 }
 
-/// Like [`subscribe_to_view`], from this log or from none.
-pub(crate) async fn subscribe_with_log(
+/// Like [`subscribe_to_view`], with a choice of [`Steps`].
+pub(crate) async fn subscribe_in_steps(
     node: &Arc<Node>,
-    log: Option<ChangeLog>,
     steps: Steps,
     request: &Subscribe,
     parameters: &[Literal],
@@ -94,9 +72,20 @@ pub(crate) async fn subscribe_with_log(
     parts: Parts,
 ) {
     let reader = node.view_reader.as_ref();
+    let log = match Box::pin(lease::acquire(node, &request.view)).await {
+        Ok(log) => log,
+        // The send fails only if the subscriber is gone.
+        Err(error) => return drop(parts.send(Err(error)).await),
+    };
     let Some(log) = log else {
         return Box::pin(subscribe_filtered(reader, request, parameters, filter, parts)).await;
     };
+
+    // Dropping the set ends the renewals.
+    let mut renewals = JoinSet::new();
+    if log.is_implicit() {
+        renewals.spawn(lease::hold(Arc::clone(node), log));
+    }
     let parts = &parts;
     let follow = |filter| async move {
         let view = &LoggedView::of_stream(node, &log.stream_name())?;
@@ -111,23 +100,13 @@ pub(crate) async fn subscribe_with_log(
 
 impl Subscription<'_> {
     async fn run(mut self, from: &Begin) -> Result<Infallible, End> {
-        let is_implicit = self.view.log.is_implicit();
-        let found = match from {
-            Begin::Now | Begin::Snapshot => self.find_present().await?,
-            Begin::Frontier { frontier, view, .. }
-                if is_implicit && !view.is_some_and(implicit::is_position) =>
-            {
-                self.find_present().await?.filter(|it| self.is_unchanged(&it.step, frontier, *view))
-            }
-            Begin::Frontier { frontier, view, .. } => {
-                Some(self.find_earlier(frontier, *view).await?)
-            }
+        let search = Search {
+            node: self.node,
+            view: self.view,
+            sender: &self.sender,
+            key: self.key.as_ref(),
         };
-        let Some(Start { log, records, step }) = found else {
-            let unlogged =
-                stored_changes::Subscription { engine: &engine(self.node), sender: self.sender };
-            return Box::pin(unlogged.run(from)).await;
-        };
+        let Start { log, records, step } = Box::pin(search.find(from)).await?;
         let start = Position::of(&step);
         self.sender.set_generation(start.epoch);
         self.sender.send_schema().await?;
@@ -180,112 +159,16 @@ impl Subscription<'_> {
         }
     }
 
-    /// Waits for a step that includes all acknowledged events. Returns `None` if an implicit log
-    /// lags.
-    async fn find_present(&self) -> Result<Option<Start>, End> {
-        let is_implicit = self.view.log.is_implicit();
-        let engine = engine(self.node);
-        let stream = self.view.log.stream_name();
-        let mut floor = None;
-        let waited = Stopwatch::start();
-        while waited.elapsed() < CATCH_UP_MAX {
-            if is_implicit && IMPLICIT_CATCH_UP_MAX < waited.elapsed() {
-                return Ok(None);
-            }
-            // The view may get another generation meanwhile, which can read other streams.
-            let view = self.view.present(self.node)?;
-            if view.codec.layout() != self.view.codec.layout()
-                || is_implicit && view.rows.id() != self.view.rows.id()
-            {
-                return Err(self.sender.ended());
-            }
-            if floor.as_ref().is_none_or(|(generation, _)| *generation != view.rows.id()) {
-                let inputs = view.rows.streams();
-                let pins = engine.host().pin_together(inputs, &Freshness::Linearizable).await;
-                let each = inputs.iter().zip(pins.map_err(SqlError::from)?);
-                floor =
-                    Some((view.rows.id(), each.map(|(it, pins)| (it.id, ends(&pins))).collect()));
-            }
-
-            if let Some(log) = self.node.streams.get(&stream) {
-                let records = engine.pin_log(&log.stream, None).await?;
-                if let Some(step) = records.last_step().await?
-                    && view.matches(&step.mark, step.layout)
-                    && floor.as_ref().is_some_and(|(_, floor)| includes(&step.mark.inputs, floor))
-                {
-                    return Ok(Some(Start { log, records, step }));
-                }
-            }
-            tokio::time::sleep(waited.elapsed().clamp(PAUSE_MIN, PAUSE_MAX)).await;
-        }
-        let reason = format!(
-            "the change log of view \"{}\" has not caught up; see system.views and `alluvium \
-             status`, and try again",
-            self.view.name
-        );
-        Err(SqlError::unavailable(reason).into())
-    }
-
-    /// Returns true if a step has the rows that a subscription without a log had at a frontier.
-    fn is_unchanged(&self, step: &Step, frontier: &Frontier, generation: Option<ViewId>) -> bool {
-        step.mark.inputs.values().eq([frontier])
-            && generation.is_none_or(|generation| generation == self.view.rows.id())
-            && self.has_rows_by_frontier()
-    }
-
-    /// Returns true if the frontiers of the view's streams determine its rows.
-    fn has_rows_by_frontier(&self) -> bool {
-        let rows = &self.view.rows;
-        !rows.reads_time() && !rows.has_erasures(engine(self.node).host().as_ref())
-    }
-
-    /// Finds the step whose frontier the subscriber has.
-    async fn find_earlier(&self, frontier: &Frontier, epoch: Option<ViewId>) -> Result<Start, End> {
-        let Some(epoch) = epoch else {
-            let reason = "the frontier lacks the number after its @; pass it as it was sent".into();
-            return Err(End::Failed(ViewAccessError::Invalid { reason }));
-        };
-        let log = self.node.appends.stream(&self.view.log.stream_name()).await;
-        let is_implicit = self.view.log.is_implicit();
-        let replaced = || End::Failed(ViewAccessError::Replaced { view: self.view.name.clone() });
-        let log = match log {
-            // The frontier is of an earlier log, and this subscriber has just asked for a new one.
-            Err(_) if is_implicit && self.node.availability().is_ok() => {
-                return Err(replaced());
-            }
-            log => log.map_err(SqlError::unavailable)?,
-        };
-        let records = engine(self.node).pin_log(&log.stream, None).await?;
-        let offset = match is_implicit {
-            true => implicit::offset_of(epoch, records.offsets().end),
-            false => frontier.0.get(&PARTITION).copied(),
-        };
-
-        // A position that an implicit log has not trimmed, and yet lacks, is from another log.
-        let is_trimmed = offset.is_some_and(|offset| offset <= records.offsets().start);
-        let unknown =
-            || if is_implicit && !is_trimmed { replaced() } else { self.sender.forgotten() };
-        let records = records.before(offset.ok_or_else(unknown)?);
-        let step = records.last_step().await?.filter(|step| {
-            self.shown(Position::of(step), &step.mark.inputs) == (frontier.clone(), epoch)
-        });
-        let step = step.ok_or_else(unknown)?;
-        if step.layout != self.view.codec.layout()
-            || is_implicit && step.mark.generation != Some(self.view.rows.id())
-        {
-            return Err(replaced());
-        }
-        Ok(Start { log, records, step })
-    }
-
     /// Adds the rows at a step. Those of other keys are left out before the log is added up.
     async fn add_snapshot(&mut self, records: PinnedLog, step: Step) -> Result<(), End> {
         // This node's copy has the rows in order and by key, if it stands at the same step.
-        if self.has_rows_by_frontier() && step.mark.generation == Some(self.view.rows.id()) {
+        if self.view.has_rows_by_frontier(self.node)
+            && step.mark.generation == Some(self.view.rows.id())
+        {
             let Followed { mut snapshot, frontiers, updates } =
                 engine(self.node).follow_key(&self.view.rows, self.key.as_ref()).await?;
             drop(updates);
-            if frontiers == step.mark.inputs && self.has_rows_by_frontier() {
+            if frontiers == step.mark.inputs && self.view.has_rows_by_frontier(self.node) {
                 while let Some(rows) = snapshot.try_next().await? {
                     self.sender.add(UPSERT, &rows).await?;
                 }
@@ -352,7 +235,7 @@ impl Subscription<'_> {
             match reader.next(&position.frontier()).await {
                 Next::Changes(parts, frontier) => {
                     for changes in &parts {
-                        self.sender.add_changes(changes).await?;
+                        self.sender.add_in_order(changes).await?;
                     }
                     position.offset = frontier.0[&PARTITION];
                     position.epoch = reader.epoch_at(position.offset).unwrap_or(position.epoch);
@@ -368,17 +251,8 @@ impl Subscription<'_> {
         Ok(())
     }
 
-    /// Returns the frontier of a step as the subscriber gets it, and the number after its `@`.
-    fn shown(&self, position: Position, inputs: &Frontiers) -> (Frontier, ViewId) {
-        if !self.view.log.is_implicit() {
-            return (position.frontier(), position.epoch);
-        }
-        let frontier = inputs.get(&self.view.rows.streams()[0].id).cloned().unwrap_or_default();
-        (frontier, implicit::number_of(position))
-    }
-
     async fn finish(&mut self, position: Position, inputs: &Frontiers) -> Result<(), End> {
-        let (frontier, number) = self.shown(position, inputs);
+        let (frontier, number) = self.view.shown(position, inputs);
         let LoggedView { name, log, rows, .. } = self.view;
         self.sender.set_generation(number);
         let name = if log.is_implicit() { &rows.streams()[0].definition.name } else { name };
@@ -388,7 +262,7 @@ impl Subscription<'_> {
 
 /// Publishes the steps after `last`, one by one. It ends at anything else, which each subscriber
 /// then meets in its own reads.
-async fn publish(node: Arc<Node>, mut tail: Tail, mut last: Position, publisher: Publisher) {
+async fn publish(node: Arc<Node>, mut tail: Tail, mut last: Position, mut publisher: Publisher) {
     publisher.begin_epoch(last.offset, last.epoch);
     while node.availability().is_ok()
         && let Ok(items) = tail.read().await
@@ -398,19 +272,22 @@ async fn publish(node: Arc<Node>, mut tail: Tail, mut last: Position, publisher:
             continue;
         };
         for item in items {
-            match item {
+            let published = match item {
                 Item::Changes(changes) => {
                     let inside = Position { offset: last.offset.advance(1), ..last };
-                    publisher.publish_part(changes, inside.frontier());
+                    publisher.add_part(&changes, inside.frontier())
                 }
                 Item::StepEnd(end, inputs) => {
                     if end.epoch != last.epoch {
                         publisher.begin_epoch(end.offset, end.epoch);
                     }
-                    publisher.publish_with(Vec::new(), &end.frontier(), inputs);
                     last = end;
+                    publisher.end_step(&end.frontier(), inputs)
                 }
                 Item::Trimmed | Item::Ended => return,
+            };
+            if published.is_err() {
+                return;
             }
         }
         tokio::task::yield_now().await;

@@ -15,11 +15,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock;
-use alluvium_core::change_log::{EPOCH_MAX, Mark};
+use alluvium_core::change_log::{DROPPED, EPOCH_MAX, Mark};
 use alluvium_core::ids::Offset;
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
 use alluvium_dataflow::feed::{Update, Updates};
+use alluvium_dataflow::request::{Frontiers, includes};
 use alluvium_query::change_records::{EncodedRows, EncodedStream, Step};
 use alluvium_query::{BatchStream, Engine, PinnedLog, SqlError};
 use futures::{FutureExt, StreamExt, TryStreamExt};
@@ -91,7 +92,7 @@ pub(super) async fn attempt(
         row_count: 0,
         snapshot: None,
     };
-    Box::pin(writer.write_difference(written, followed.snapshot)).await?;
+    Box::pin(writer.write_difference(written, followed.snapshot, &followed.frontiers)).await?;
     if writer.apply(Some(Update::Reached(Arc::new(followed.frontiers)))).await? {
         Box::pin(writer.follow(followed.updates)).await?;
         Box::pin(writer.finish()).await?;
@@ -105,7 +106,9 @@ impl Writer<'_> {
         &mut self,
         written: PinnedLog,
         rows: BatchStream,
+        frontiers: &Frontiers,
     ) -> Result<(), SqlError> {
+        let horizon = self.horizon();
         let codec = Arc::clone(&self.view.codec);
         let (counter, counted) = watch::channel(0);
         let present = rows.map(move |rows| {
@@ -129,8 +132,19 @@ impl Writer<'_> {
             self.appender.push_mark(&self.mark).await?;
             present.boxed()
         };
+
+        // The difference does not say why a row is gone, so the view's plan has to tell. A restore
+        // that has lost events removes rows as an erasure does.
+        let has_erased = self.view.deletions.exceeds(&self.mark.deletions)
+            || !includes(frontiers, &self.mark.inputs);
+        let has_outlets = !self.view.rows.graph().expiry.outlets.is_empty();
         while let Some(changes) = changes.try_next().await? {
-            self.push_changes(&changes).await?;
+            let mut dropped = Vec::new();
+            if has_outlets {
+                let rows = self.view.codec.decode(&changes)?.rows;
+                dropped = self.view.rows.graph().dropped_among(&rows, horizon, has_erased)?;
+            }
+            self.push_changes(&changes, |row| dropped.get(row) == Some(&true)).await?;
         }
 
         // After a `DELETE`, everything up to the mark of this step may have erased values.
@@ -141,6 +155,12 @@ impl Writer<'_> {
         self.mark.generation = Some(self.view.rows.id());
         self.row_count = *counted.borrow();
         Ok(())
+    }
+
+    /// Returns the horizon of the view, if it has one and this node has a copy or a shard of it.
+    fn horizon(&self) -> Option<Time> {
+        let statuses = self.engine.host().dataflows()?.statuses(self.view.rows.id());
+        statuses.iter().filter_map(|(_, status)| status.progress.marks.horizon).max()
     }
 
     async fn follow(&mut self, mut updates: Updates) -> Result<(), SqlError> {
@@ -186,10 +206,11 @@ impl Writer<'_> {
 
     /// Logs an update of the copy. Returns false if the attempt must start over.
     async fn apply(&mut self, update: Option<Update>) -> Result<bool, SqlError> {
+        let is_dropped = matches!(update, Some(Update::Dropped(_)));
         match update {
-            Some(Update::Rows(changes)) => {
+            Some(Update::Rows(changes) | Update::Dropped(changes)) => {
                 let encoded = self.view.codec.encode(&changes.rows, changes.weights.clone())?;
-                self.push_changes(&encoded).await?;
+                self.push_changes(&encoded, |_| is_dropped).await?;
             }
             Some(Update::Reached(frontiers)) => {
                 // The rows may lack the `DELETE` of a transaction that they include.
@@ -205,12 +226,19 @@ impl Writer<'_> {
         Ok(true)
     }
 
-    /// Adds changes that are simultaneous, removals first.
-    async fn push_changes(&mut self, changes: &EncodedRows) -> Result<(), SqlError> {
+    /// Adds changes that are simultaneous, removals first. `is_dropped` tells which of the removals
+    /// are due to retention.
+    async fn push_changes(
+        &mut self,
+        changes: &EncodedRows,
+        is_dropped: impl Fn(usize) -> bool,
+    ) -> Result<(), SqlError> {
         for sign in [-1, 1] {
             for (index, &weight) in changes.weights.values().iter().enumerate() {
                 if weight.signum() == sign {
-                    self.appender.push(changes.data.value(index), weight, None).await?;
+                    let is_silent = weight < 0 && self.view.log.is_implicit() && is_dropped(index);
+                    let row = changes.data.value(index);
+                    self.appender.push(row, weight, is_silent.then_some(DROPPED)).await?;
                     self.has_changes = true;
                     self.has_removals |= weight < 0;
                     self.row_count += weight;

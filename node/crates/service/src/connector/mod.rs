@@ -26,7 +26,7 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::foreign::{Definition, ForeignCatalog, ForeignObject, Status};
 use alluvium_core::ids::ViewId;
-use alluvium_core::meta::version::SCHEMA_SOURCES;
+use alluvium_core::meta::version::{CHANGE_LOGS, SCHEMA_SOURCES};
 use alluvium_core::meta::{ForeignChange, ForeignCommand, MetaCommand};
 use alluvium_core::stream::StreamDefinition;
 use alluvium_core::time::Time;
@@ -56,6 +56,8 @@ struct Premises {
     has_gates: bool,
     view: Option<ViewId>,
     change_log: Option<u64>,
+    /// True for a sink, once subscriptions resume.
+    resumes: bool,
     is_permitted: bool,
     /// The last change to this node's liveness or state. Another node may have run the task before
     /// that, even if this one has noticed no move.
@@ -151,6 +153,8 @@ impl Premises {
                 && SCHEMA_SOURCES <= cluster.known().version,
             view: task.node.views.catalog().get(&task.link.local).map(|entry| entry.current.id),
             change_log: log_of(&task.node, &task.link.local).map(|log| log.id),
+            resumes: matches!(object.definition, Definition::Sink(..))
+                && CHANGE_LOGS <= cluster.known().version,
             is_permitted: task.check_privileges().is_ok(),
             member_since: cluster.known().members.get(&cluster.me()).map(|me| me.changed_at),
             stand_ins: object.stand_in.count,

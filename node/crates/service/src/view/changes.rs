@@ -107,11 +107,20 @@ impl Sender {
     pub fn marked(
         &self,
         change: &str,
-        mut columns: Vec<ArrayRef>,
+        columns: Vec<ArrayRef>,
         rows: usize,
     ) -> Result<RecordBatch, EvaluateError> {
-        columns.insert(0, Arc::new(StringArray::from_iter_values(vec![change; rows])));
-        let options = RecordBatchOptions::new().with_row_count(Some(rows));
+        self.marked_each(&vec![change; rows], columns)
+    }
+
+    /// Like [`Sender::marked`], with a value for each row.
+    pub fn marked_each(
+        &self,
+        changes: &[&str],
+        mut columns: Vec<ArrayRef>,
+    ) -> Result<RecordBatch, EvaluateError> {
+        columns.insert(0, Arc::new(StringArray::from_iter_values(changes)));
+        let options = RecordBatchOptions::new().with_row_count(Some(changes.len()));
         RecordBatch::try_new_with_options(SchemaRef::clone(&self.schema), columns, &options)
             .map_err(|error| EvaluateError::new(error.to_string()))
     }

@@ -6,6 +6,10 @@ use arrow::datatypes::DataType;
 /// Returns the rows in slices of at most `bytes_max`. A single row may exceed the limit.
 pub(super) fn split(batch: &RecordBatch, bytes_max: usize) -> Vec<RecordBatch> {
     let rows = batch.num_rows();
+    // The whole buffers are quicker to measure than the slices.
+    if batch.get_array_memory_size() <= bytes_max {
+        return vec![batch.clone()];
+    }
     let bytes: usize = batch.columns().iter().map(|column| slice_bytes(column.as_ref())).sum();
     if bytes <= bytes_max || rows <= 1 {
         return vec![batch.clone()];

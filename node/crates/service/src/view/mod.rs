@@ -23,7 +23,7 @@ mod reader;
 pub(crate) mod replays;
 pub(crate) mod row_sender;
 pub mod shared_feeds;
-pub(crate) mod stored_changes;
+mod stored_changes;
 mod stored_keys;
 pub mod stream_ends;
 mod subscribe;

@@ -47,15 +47,6 @@ pub(super) async fn visible(
     Ok(filter_record_batch(&rows, &filter.passes(&rows).await?)?)
 }
 
-/// Like [`visible`], for the rows of a subscription.
-pub(super) async fn visible_changes(
-    filter: Option<&SubscriptionFilter>,
-    rows: RecordBatch,
-) -> Result<RecordBatch, SqlError> {
-    let Some(filter) = filter else { return Ok(rows) };
-    Ok(filter_record_batch(&rows, &filter.passes(&rows).await?)?)
-}
-
 /// Runs `follow` for as long as the subqueries of the subscriber's policies keep their rows. An
 /// error is sent to `parts` as the last message.
 pub(crate) async fn under_policies<F: Future<Output = Result<(), ViewAccessError>>>(
@@ -124,8 +115,8 @@ impl GroupPolicy {
         // A group without a visible row counts as removed.
         let mut shown = Vec::new();
         for groups in &mut changed.groups {
-            let rows =
-                visible_changes(Some(&self.filter), view.rows(groups).map_err(computed)?).await?;
+            let rows = view.rows(groups).map_err(computed)?;
+            let rows = keep(&rows, &self.filter.passes(&rows).await?).map_err(computed)?;
             let others = view.without_row(groups, &rows).map_err(computed)?;
             let others: HashSet<_> = view.keys_of(&others).map_err(computed)?.into_iter().collect();
             let keys = view.keys_of(groups).map_err(computed)?;

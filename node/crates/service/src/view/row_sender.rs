@@ -8,12 +8,12 @@ use alluvium_core::stream::Frontier;
 use alluvium_dataflow::routing::Key;
 use alluvium_query::{SqlError, StoredRows, SubscriptionFilter};
 use alluvium_views::dataflow::Changes;
-use alluvium_views::fold::{Evaluate, EvaluateError};
-use arrow::array::RecordBatch;
+use alluvium_views::fold::Evaluate;
+use arrow::array::{BooleanArray, RecordBatch};
+use arrow::compute::filter_record_batch;
 
 use super::changes::{Disconnected, Parts, REMOVE, Sender, UPSERT};
-use super::groups::{keep, mask};
-use super::policy::visible_changes;
+use super::groups::mask;
 use super::reader::ViewAccessError;
 
 pub(crate) struct RowSender<'a> {
@@ -104,11 +104,40 @@ impl<'a> RowSender<'a> {
         Ok(())
     }
 
+    /// Adds changes in their order. Unless rows have copies, they share a message.
+    pub async fn add_in_order(&mut self, changes: &Changes) -> Result<(), End> {
+        if changes.weights.iter().all(|weight| weight.abs() == 1) {
+            let kinds = changes.weights.iter().map(|it| if *it < 0 { REMOVE } else { UPSERT });
+            return self.add_each(kinds.collect(), &changes.rows).await;
+        }
+
+        // A removal after an insertion may be of that very row, and so begins another run.
+        let runs = Vec::from_iter(changes.weights.chunk_by(|last, next| *last < 0 || 0 < *next));
+        let mut first = 0;
+        for run in runs {
+            let rows = changes.rows.slice(first, run.len());
+            self.add_changes(&Changes { rows, weights: run.to_vec() }).await?;
+            first += run.len();
+        }
+        Ok(())
+    }
+
     pub async fn add(&mut self, change: &str, rows: &RecordBatch) -> Result<(), End> {
-        let rows = visible_changes(self.filter.as_deref(), self.rows.shown(rows)?).await?;
-        let marked = self.marked(change, rows);
-        let computed = |reason| ViewAccessError::Computed { view: self.name.to_owned(), reason };
-        let marked = marked.map_err(|reason| End::Failed(computed(reason)))?;
+        self.add_each(vec![change; rows.num_rows()], rows).await
+    }
+
+    /// Adds rows, each with its kind of change.
+    async fn add_each(&mut self, mut kinds: Vec<&str>, rows: &RecordBatch) -> Result<(), End> {
+        let name = self.name;
+        let failed = |reason| End::Failed(ViewAccessError::Computed { view: name.into(), reason });
+        let mut rows = self.rows.shown(rows)?;
+        if let Some(filter) = &self.filter {
+            retain(&filter.passes(&rows).await?, &mut kinds, &mut rows)?;
+        }
+        if let Some(condition) = &self.condition {
+            retain(&mask(condition.as_ref(), &rows).map_err(failed)?, &mut kinds, &mut rows)?;
+        }
+        let marked = self.sender.marked_each(&kinds, rows.columns().to_vec()).map_err(failed)?;
         if marked.num_rows() != 0
             && let Some(earlier) = self.held.replace(marked)
         {
@@ -123,11 +152,18 @@ impl<'a> RowSender<'a> {
         let sent = self.sender.send(rows.as_slice(), Some((stream.to_owned(), frontier))).await;
         sent.map_err(|Disconnected| End::Disconnected)
     }
+}
 
-    fn marked(&self, change: &str, mut rows: RecordBatch) -> Result<RecordBatch, EvaluateError> {
-        if let Some(condition) = &self.condition {
-            rows = keep(&rows, &mask(condition.as_ref(), &rows)?)?;
-        }
-        self.sender.marked(change, rows.columns().to_vec(), rows.num_rows())
+/// Leaves the rows that pass, and their kinds.
+fn retain(
+    passes: &BooleanArray,
+    kinds: &mut Vec<&str>,
+    rows: &mut RecordBatch,
+) -> Result<(), SqlError> {
+    if passes.true_count() != rows.num_rows() {
+        *rows = filter_record_batch(rows, passes)?;
+        let mut verdicts = passes.iter();
+        kinds.retain(|_| verdicts.next() == Some(Some(true)));
     }
+    Ok(())
 }

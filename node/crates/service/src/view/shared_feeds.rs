@@ -21,7 +21,9 @@ use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::routing::Key;
 use alluvium_formats::rows::own_bytes;
 use alluvium_views::dataflow::Changes;
+use arrow::compute::concat_batches;
 use arrow::datatypes::SchemaRef;
+use arrow::error::ArrowError;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
@@ -30,6 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most that one subscriber gathers for a frontier. Beyond that it reads the source itself.
 const GATHERED_BYTES_MAX: usize = 16 << 20;
+
+/// The size from which the parts of a step are published before its end.
+const HELD_BYTES_MAX: usize = 1 << 20;
 
 /// The epochs of a change log, each by the end of its first published step.
 type Epochs = Arc<Mutex<BTreeMap<Offset, ViewId>>>;
@@ -55,6 +60,9 @@ pub(crate) struct Source {
 pub(crate) struct Publisher {
     stream: StreamId,
     shared: Arc<Mutex<SharedFeed>>,
+    /// The parts of the present step that some subscriber wants, and their size.
+    held: Vec<Changes>,
+    held_bytes: usize,
 }
 
 /// The receiving end of one subscriber.
@@ -125,7 +133,12 @@ impl SharedFeeds {
         };
         let shared = Arc::new(Mutex::new(shared));
         let reader = self.subscribe(&shared, key);
-        let publisher = Publisher { stream: source.stream, shared: Arc::clone(&shared) };
+        let publisher = Publisher {
+            stream: source.stream,
+            shared: Arc::clone(&shared),
+            held: Vec::new(),
+            held_bytes: 0,
+        };
         feeds.retain(|(_, shared)| shared.strong_count() != 0);
         feeds.push((source, Arc::downgrade(&shared)));
 
@@ -179,27 +192,47 @@ impl Publisher {
     }
 
     /// Like [`Publisher::publish`], with the frontiers of further streams.
-    pub fn publish_with(
-        &self,
-        changes: Vec<Changes>,
-        frontier: &Frontier,
-        mut frontiers: Frontiers,
-    ) {
+    fn publish_with(&self, changes: Vec<Changes>, frontier: &Frontier, mut frontiers: Frontiers) {
         let mut shared = self.shared.lock();
-        for part in changes {
-            shared.feed.send(|| Update::Rows(Arc::new(part)));
-        }
         frontiers.insert(self.stream, frontier.clone());
-        shared.feed.send(|| Update::Reached(Arc::new(frontiers)));
+        shared.feed.end_step(changes, frontiers);
         shared.reached.clone_from(frontier);
     }
 
-    /// Publishes changes whose frontier is yet to come. `inside` must lie between the previous
-    /// frontier and that one, so that a subscriber who joins meanwhile reads them itself.
-    pub fn publish_part(&self, changes: Changes, inside: Frontier) {
+    /// Adds changes whose frontier is yet to come. `inside` must lie between the previous frontier
+    /// and that one, so that a subscriber who joins meanwhile reads them itself.
+    ///
+    /// The parts are joined in their order, so that most subscribers get one message for a step.
+    pub fn add_part(&mut self, changes: &Changes, inside: Frontier) -> Result<(), ArrowError> {
         let mut shared = self.shared.lock();
-        shared.feed.send(|| Update::Rows(Arc::new(changes)));
         shared.reached = inside;
+        let wanted = shared.feed.wanted(changes)?;
+        drop(shared);
+        if !wanted.weights.is_empty() {
+            self.held_bytes += own_bytes(&wanted.rows);
+            self.held.push(wanted);
+        }
+        if HELD_BYTES_MAX < self.held_bytes
+            && let Some(held) = self.take_held()?
+        {
+            self.shared.lock().feed.send(|| Update::Rows(Arc::new(held)));
+        }
+        Ok(())
+    }
+
+    /// Publishes the frontier of the added parts, with those of further streams.
+    pub fn end_step(&mut self, frontier: &Frontier, further: Frontiers) -> Result<(), ArrowError> {
+        let held = self.take_held()?;
+        self.publish_with(Vec::from_iter(held), frontier, further);
+        Ok(())
+    }
+
+    fn take_held(&mut self) -> Result<Option<Changes>, ArrowError> {
+        self.held_bytes = 0;
+        let parts = std::mem::take(&mut self.held);
+        let Some(first) = parts.first() else { return Ok(None) };
+        let rows = concat_batches(first.rows.schema_ref(), parts.iter().map(|part| &part.rows))?;
+        Ok(Some(Changes { rows, weights: parts.into_iter().flat_map(|it| it.weights).collect() }))
     }
 
     /// Records the epoch of the steps that end at `offset` or later.
@@ -234,6 +267,7 @@ impl KeyedReader {
                         return Next::Changes(changes, self.start.clone());
                     }
                 }
+                Some(Update::Dropped(_)) => {}
                 Some(Update::Overflow | Update::Interrupted(_)) | None => return Next::Closed,
             }
         }

@@ -1,7 +1,10 @@
-//! Streams the changes of a table, or of a dataflow without a change log, from this node's copy.
+//! Streams the changes of a table from this node's copy.
 //!
 //! A removal has all columns of the row that goes, and precedes the row that takes its place. A
-//! table resumes from its log. A dataflow resumes only if nothing has changed meanwhile.
+//! table resumes from its log.
+//!
+//! Before cluster version [`CHANGE_LOGS`], dataflows are followed in this way too. They then resume
+//! only if nothing has changed meanwhile.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -25,7 +28,7 @@ use super::row_sender::{End, RowSender};
 /// The wait for a turn to replay a table, after which a snapshot is the quicker way.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
 
-pub(crate) struct Subscription<'a> {
+pub(super) struct Subscription<'a> {
     pub engine: &'a Engine,
     pub sender: RowSender<'a>,
 }
@@ -69,6 +72,7 @@ impl Subscription<'_> {
                     }
                     has_routed_rows = false;
                 }
+                Some(Update::Dropped(_)) => {}
                 Some(Update::Overflow) => return Err(self.sender.forgotten()),
                 Some(Update::Interrupted(cause)) => {
                     let view = self.sender.name;

@@ -1,4 +1,4 @@
-//! Streams the changes of a fold to a subscriber. `stored_changes` has those of other views.
+//! Streams the changes of a fold to a subscriber. `stored_changes` has those of tables.
 //!
 //! A subscription's only state is a frontier, after which it repeatedly reads the changed groups. A
 //! client that knows the frontier can therefore resume it. A slow subscriber costs no memory; it

@@ -351,7 +351,7 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
                 options.idle_after = Some(ViewOptions::FOREVER);
             }
             "idle_after" => options.idle_after = Some(length(&key, &value)?),
-            "history" => options.change_log = Some(ChangeLog { id: 0, history: history(&value)? }),
+            "history" => options.change_log = Some(ChangeLog::declared(0, history(&value)?)),
             "dataflow" => {
                 options.dataflow = value.to_lowercase().parse().map_err(|_| {
                     SqlError::invalid(format!("dataflow must be true or false, not '{value}'"))

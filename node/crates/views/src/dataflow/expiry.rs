@@ -16,6 +16,7 @@
 //! After a sweep nothing is due, so the state does not show at which horizons the steps ended.
 
 use alluvium_core::time::Time;
+use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
@@ -72,6 +73,39 @@ impl Graph {
     #[must_use]
     pub fn ends_with_outlet(&self) -> bool {
         self.expiry.outlets.iter().any(|outlet| outlet.node + 1 == self.nodes.len())
+    }
+
+    /// Marks those of some former rows of the result that retention is known to have dropped.
+    /// `has_erased` is true if an erasure may have removed some.
+    ///
+    /// # Errors
+    /// Fails if the rows have other columns.
+    pub fn dropped_among(
+        &self,
+        rows: &RecordBatch,
+        horizon: Option<Time>,
+        has_erased: bool,
+    ) -> Result<Vec<bool>, ArrowError> {
+        let count = rows.num_rows();
+        let mut outlets = self.expiry.outlets.iter();
+        let Some((outlet, retention)) = outlets.find_map(|it| Some((it, it.rule.retention?)))
+        else {
+            return Ok(vec![false; count]);
+        };
+
+        // Nothing else removes a row from a result that only grows.
+        if !has_erased && self.nodes.iter().all(|node| node.operator.keeps_append_only()) {
+            return Ok(vec![true; count]);
+        }
+
+        // The same holds for final rows. Any other must show a time that the horizon has passed.
+        let is_final = outlet.rule.holds && !has_erased;
+        if outlet.node + 1 != self.nodes.len() {
+            return Ok(vec![is_final; count]);
+        }
+        let rows = super::conform(&self.nodes[outlet.node].schema, rows.columns().to_vec(), count)?;
+        let is_due = |end: i64| is_final || Some(Time(end.saturating_add(retention))) < horizon;
+        Ok((0..count).map(|row| outlet.end(&rows, row).is_some_and(is_due)).collect())
     }
 }
 

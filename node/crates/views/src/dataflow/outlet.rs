@@ -73,6 +73,11 @@ impl Outlet {
         format!("|outlet {} {} {} {retention}", self.node, list(times), self.rule.holds)
     }
 
+    /// Returns the time after which a row is final, if it has one.
+    pub(super) fn end(&self, rows: &RecordBatch, row: usize) -> Option<i64> {
+        self.times.iter().filter_map(|time| time.end(rows, row)).min()
+    }
+
     /// Schedules the rows that have a time for `delay` microseconds after they are final. Returns
     /// the indexes of the others.
     pub(super) fn schedule(
@@ -84,7 +89,7 @@ impl Outlet {
         let rows = self.rows.all.encode(&changes.rows)?;
         let mut others = Vec::new();
         for (row, weight) in changes.weights.iter().enumerate() {
-            match self.times.iter().filter_map(|time| time.end(&changes.rows, row)).min() {
+            match self.end(&changes.rows, row) {
                 Some(end) => schedule.add(Time(end.saturating_add(delay)), rows.get(row), *weight),
                 None => others.push(row as u32),
             }

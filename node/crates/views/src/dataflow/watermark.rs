@@ -91,7 +91,7 @@ pub struct Marks {
     /// The lowest watermark, once every partition has one.
     pub watermark: Option<Time>,
     /// The lowest horizon.
-    pub(super) horizon: Option<Time>,
+    pub horizon: Option<Time>,
     /// No schedule has an entry that is due before this.
     pub(super) swept: Option<Time>,
     /// It stays at its default unless the view has `idle_after`.

@@ -126,7 +126,7 @@ async fn check_sink(context: &Context, link: &Link, method: &Method) -> Result<(
         .host
         .views()
         .get(&link.local)
-        .and_then(|it| it.current.definition.options.change_log);
+        .and_then(|it| it.current.definition.options.declared_log());
     if matches!(method, Method::ExportChanges(_)) && log.is_none() {
         return Err(SqlError::invalid(format!(
             "mode 'changes' needs a change log, and \"{}\" has none; use a materialized view WITH \

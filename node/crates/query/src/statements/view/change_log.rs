@@ -33,7 +33,7 @@ pub(crate) async fn set_history(
             )));
         }
         check_columns(&context.compiled_view(&name)?.schema)?;
-        log = Some(ChangeLog { id: log_id(context, &name, Some(entry)).await?, history });
+        log = Some(ChangeLog::declared(log_id(context, &name, Some(entry)).await?, history));
     } else if newest(entry).options.change_log.is_none() {
         return Ok(());
     }

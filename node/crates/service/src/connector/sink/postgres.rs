@@ -1,9 +1,9 @@
 //! Keeps a table in PostgreSQL equal to a view or table here.
 //!
-//! The changes up to each frontier are one transaction. For a view with a change log, that also
-//! stores the frontier, from which the next attempt resumes. Any other attempt starts with all rows
-//! and changes those that differ. If somebody else empties or replaces the table, the attempt ends,
-//! and the next one fills it again.
+//! The changes up to each frontier are one transaction. That also stores the frontier, from which
+//! the next attempt resumes. An attempt that cannot starts with all rows, and changes those that
+//! differ. If somebody else empties or replaces the table, the attempt ends, and the next one fills
+//! it again.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
@@ -11,6 +11,7 @@ use std::hash::BuildHasher;
 use alluvium_base::clock::Stopwatch;
 use alluvium_connectors::postgres::{Bookmark, Committed, Connection, Target};
 use alluvium_core::foreign::Remote;
+use alluvium_core::meta::version::CHANGE_LOGS;
 use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt64Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use arrow::datatypes::Schema;
@@ -19,7 +20,7 @@ use arrow::row::{RowConverter, Rows, SortField};
 use super::files::frontier_text;
 use super::postgres_watch::{CHECK_INTERVAL, TargetWatch};
 use super::subscription::{Messages, cannot_resume, with_changes};
-use crate::change_log::{Steps, log_of};
+use crate::change_log::Steps;
 use crate::connector::task::{Result, Task, TaskError};
 use crate::view::changes::UPSERT;
 use crate::view::{Begin, SubscriptionMessage, ViewReader};
@@ -30,6 +31,8 @@ struct Mirror<'a> {
     /// The hashes of the keys of a fold's groups, whose changes do not say which groups are new.
     /// `None` for a table or a dataflow, whose changes count rows.
     groups: Option<HashSet<u64>>,
+    /// False if the attempt has resumed, so that the table can have groups which `groups` lacks.
+    has_all_groups: bool,
     bookmark: Option<Bookmark>,
 }
 
@@ -65,21 +68,29 @@ impl<'a> Mirror<'a> {
             let groups = reader.groups(name)?;
             let target = Target::new(&table, &groups.schema)?;
             check_key(&target, &groups.schema, &groups.primary_key())?;
-            return Ok(Mirror { connection, target, groups: Some(HashSet::new()), bookmark: None });
+            return Ok(Mirror {
+                connection,
+                target,
+                groups: Some(HashSet::new()),
+                has_all_groups: false,
+                bookmark: None,
+            });
         };
         Ok(Mirror {
             connection,
             target: Target::new(&table, &rows.schema)?,
             groups: None,
+            has_all_groups: false,
             bookmark: None,
         })
     }
 
-    /// Takes the bookmark of a view with a change log. Returns the point from which to resume, if
-    /// the table is as the last attempt has left it.
+    /// Takes the bookmark. Returns the point from which to resume, if the table is as the last
+    /// attempt has left it.
     async fn claim(&mut self, task: &Task) -> Result<Option<(Begin, TargetWatch)>> {
         let Remote::Table { schema, .. } = &task.link.remote else { return Ok(None) };
-        if log_of(&task.node, &task.link.local).is_none() {
+        // An older release would write the table and leave the bookmark behind.
+        if task.node.cluster.known().version < CHANGE_LOGS {
             return Ok(None);
         }
         let claimed = Bookmark::claim(self.connection, schema, &task.remote_name()).await?;
@@ -140,6 +151,8 @@ impl<'a> Mirror<'a> {
         messages: &mut Messages,
     ) -> Result<Option<TargetWatch>> {
         self.target.begin_replacement(self.connection).await?;
+        self.groups.iter_mut().for_each(HashSet::clear);
+        self.has_all_groups = true;
         while let Some(message) = messages.recv().await {
             let SubscriptionMessage::Changes { batch, frontier, view } = message? else { continue };
             if let Some(changes) = batch {
@@ -171,10 +184,24 @@ impl<'a> Mirror<'a> {
         Ok(())
     }
 
+    /// Asks the table which of the changed groups an earlier attempt has written.
+    async fn learn_groups(&mut self, changes: &RecordBatch, keys: &Rows) -> Result<()> {
+        let Some(groups) = self.groups.as_mut().filter(|_| !self.has_all_groups) else {
+            return Ok(());
+        };
+        let hashes = Vec::from_iter(keys.iter().map(|key| groups.hasher().hash_one(key.data())));
+        let unknown = Vec::from_iter((0..hashes.len()).filter(|at| !groups.contains(&hashes[*at])));
+        let rows = rows_of(changes, unknown.iter().copied())?;
+        let found = self.target.existing(self.connection, &rows).await?;
+        groups.extend(found.into_iter().filter_map(|at| unknown.get(at)).map(|at| hashes[*at]));
+        Ok(())
+    }
+
     /// Applies the last change to each key, and returns the number of rows that the table gains.
     async fn apply(&mut self, changes: &RecordBatch) -> Result<i64> {
+        let keys = keys_of(&self.target, &without_kind(changes)?)?;
+        self.learn_groups(changes, &keys).await?;
         let Mirror { connection, target, groups, .. } = self;
-        let keys = keys_of(target, &without_kind(changes)?)?;
         // By key, the last change and the number of rows gained.
         let mut last: HashMap<&[u8], (usize, i64)> = HashMap::new();
         let steps = match groups {

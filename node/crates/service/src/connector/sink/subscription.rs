@@ -2,7 +2,7 @@
 
 use tokio::sync::mpsc;
 
-use crate::change_log::{Steps, log_of, subscribe_with_log};
+use crate::change_log::{Steps, subscribe_in_steps};
 use crate::connector::task::{Result, Task, TaskError};
 use crate::view::{Begin, Subscribe, SubscriptionMessage, ViewAccessError};
 
@@ -25,16 +25,7 @@ pub(super) async fn with_changes<F: Future<Output = Result<()>>>(
     let request = Subscribe { view: task.link.local.clone(), condition: String::new(), from };
     let (sender, messages) = mpsc::channel(4);
     let subscription = async {
-        subscribe_with_log(
-            &task.node,
-            log_of(&task.node, &request.view),
-            steps,
-            &request,
-            &[],
-            None,
-            sender,
-        )
-        .await;
+        subscribe_in_steps(&task.node, steps, &request, &[], None, sender).await;
         // Its last message says why it has ended.
         std::future::pending().await
     };

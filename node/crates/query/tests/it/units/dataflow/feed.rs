@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_dataflow::feed::{Backlog, Feed, Update, Updates};
+use alluvium_dataflow::request::{decode_update, encode_update};
 use alluvium_dataflow::routing::Key;
 use alluvium_views::dataflow::Changes;
 use alluvium_views::fold::{Evaluate, EvaluateError};
@@ -88,4 +89,15 @@ fn the_slowest_subscriber_of_any_copy_is_cut_off_when_the_budget_is_used_up() {
     assert_eq!(backlog.bytes(), 0);
     drop(busy);
     assert!(matches!(quick.next().now_or_never(), Some(None)));
+}
+
+#[test]
+fn dropped_rows_keep_their_wire_form() {
+    let values: ArrayRef = Arc::new(Int64Array::from(vec![7]));
+    let rows = RecordBatch::try_from_iter([("n", values)]).unwrap();
+    let changes = Arc::new(Changes { rows: rows.clone(), weights: vec![-2] });
+    let bytes = encode_update(&Update::Dropped(changes));
+    assert_eq!(bytes[..13], [5, 1, 0, 0, 0, 254, 255, 255, 255, 255, 255, 255, 255]);
+    let decoded = decode_update(&bytes, rows.schema_ref()).unwrap();
+    assert!(matches!(decoded, Update::Dropped(changes) if changes.rows == rows));
 }

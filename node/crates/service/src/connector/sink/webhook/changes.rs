@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::ledger::{Entries, Entry, Row, Updates};
 use super::outbox::{FRONTIER, Item, Outbox};
-use crate::change_log::{Steps, log_of};
+use crate::change_log::{Steps, is_logged};
 use crate::connector::sink::files::frontier_text;
 use crate::connector::sink::kafka::{key_columns, objects};
 use crate::connector::sink::postgres::is_upsert;
@@ -56,7 +56,7 @@ pub(super) async fn run(
     }
     let comparison =
         &mut Comparison { key, counts_rows, has_copies, told, changed: HashMap::new() };
-    let has_log = log_of(&task.node, &task.link.local).is_some();
+    let has_log = is_logged(&task.node, &task.link.local)?;
     if let Some(from) = from {
         if has_log && let Begin::Frontier { frontier, .. } = &from {
             task.reached(frontier_text(frontier), None);
