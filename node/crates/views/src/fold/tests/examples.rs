@@ -150,7 +150,7 @@ fn the_removal_of_a_session_is_stored_until_its_retention_ends() {
     let mut released = Stored { values: earlier_values, ..stored.clone() };
     assert_eq!(restart_after(&mut released, &[event("b", 4, 120)]).removed_from, Offset(103));
 
-    restart_after(&mut stored, &[event("b", 4, 500)]);
+    restart_after(&mut stored, &[event("b", 4, 5_000_000)]);
     assert_eq!(stored.values.len(), 1);
 }
 
