@@ -152,3 +152,23 @@ class Subscribers(unittest.TestCase):
         self.hit(1)
         follower.reach()
         away.catch_up(snapshots=2)
+
+    def test_a_subscriber_with_a_key_gets_each_copy_of_a_row(self):
+        self.start()
+        self.sql("CREATE TABLE items (id INT PRIMARY KEY, shelf INT, turn INT)")
+        self.sql("INSERT INTO items VALUES (1, 1, 0), (2, 1, 0), (3, 2, 0), (4, 3, 0)")
+        self.view("v", "SELECT shelf, turn FROM items")
+        conditions = ["shelf = 1", "shelf = 2 AND turn % 2 = 0"]
+        followers = [self.enterContext(Follower([self.node], "v", it)) for it in conditions]
+        for _ in range(5):
+            self.sql("UPDATE items SET turn = turn + 1")
+            for follower in followers:
+                follower.reach()
+
+    def test_the_subscriber_of_a_parked_view_gets_the_cause(self):
+        self.start("--memory-bytes=512MB")
+        self.sql("CREATE STREAM s (body TEXT)")
+        self.view("v", "SELECT *, count(*) OVER () FROM (SELECT repeat(body, 4) AS body FROM s) t")
+        self.sql("INSERT INTO s VALUES (repeat('x', 3000000))")
+        cause = self.node.error("TABLE v").splitlines()[0]
+        self.assertIn(cause, self.node.error("SUBSCRIBE TO v"))
