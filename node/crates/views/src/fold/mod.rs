@@ -37,6 +37,7 @@ mod session;
 mod spill;
 mod state;
 mod stored;
+mod tombstones;
 pub(crate) mod watermark;
 
 #[cfg(test)]
