@@ -145,6 +145,26 @@ def rankings() -> None:
             row(kind, groups, *(median(_read_ms, node, query) for query in queries), load)
 
 
+def _backfill_cpu_seconds(node: Node, order: str) -> float:
+    before = node.cpu_seconds()
+    node.sql(f"CREATE MATERIALIZED VIEW v AS SELECT * FROM plays WHERE score > 0 {order}")
+    node.sql("SELECT count(*) FROM v")
+    spent = node.cpu_seconds() - before
+    node.sql("DROP MATERIALIZED VIEW v")
+    return spent
+
+
+def filters() -> None:
+    """The backfill of a view that only gains rows, which needs no order unless it asks for one."""
+    head("a filter of 1 M events, CPU s", "without an order", "with `ORDER BY`")
+    for kind in list(KINDS)[1:]:
+        with ExitStack() as stack:
+            node = _start(stack, kind, 1)
+            series = "generate_series(1::BIGINT, 1000000) g (n)"
+            node.sql(f"INSERT INTO plays SELECT n * 7919 % 1000003, n FROM {series}")
+            row(kind, *(median(_backfill_cpu_seconds, node, it) for it in ("", "ORDER BY player")))
+
+
 def _is_quiet(node: Node) -> bool:
     return _cpu_percent(node, 3) < 10
 
@@ -177,7 +197,8 @@ def frozen() -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (freshness, idle, subscribers, rankings, frozen)}
+    functions = (freshness, idle, subscribers, rankings, filters, frozen)
+    parts = {part.__name__: part for part in functions}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--parts", nargs="+", choices=parts, default=list(parts))
     for name in parser.parse_args().parts:

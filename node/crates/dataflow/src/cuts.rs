@@ -3,8 +3,7 @@
 //! 1. The statement takes a [`Bookmark`] of each view, which needs no lock.
 //! 2. It chooses a cut that includes them all.
 //! 3. A copy that has not passed the cut advances to it, as it would have done anyway. For any
-//!   other,
-//!    a [fork](crate::fork) of the bookmark takes the few events in between.
+//!    other, a [fork](crate::fork) of the bookmark takes the few events in between.
 //!
 //! If the fork cannot, the statement has been *overtaken* and begins again. It then asks for
 //! precedence, with which the copies wait a little for its cut.

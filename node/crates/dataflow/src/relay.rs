@@ -17,7 +17,7 @@ use std::time::Duration;
 use alluvium_core::ids::NodeId;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Changes, KeyRange};
+use alluvium_views::dataflow::{Changes, KeyRange, Progress};
 use futures::future::select_all;
 use futures::{StreamExt, stream};
 use tokio::sync::{mpsc, oneshot};
@@ -75,7 +75,7 @@ impl From<SqlError> for End {
     }
 }
 
-/// Returns frontiers at or beyond `floor`, the rows of all shards in `ranges` there, and the later
+/// Returns a position at or beyond `floor`, the rows of all shards in `ranges` there, and the later
 /// changes, which are only those with `key` if there is one.
 pub async fn subscribe(
     of: &Shards,
@@ -83,9 +83,9 @@ pub async fn subscribe(
     floor: Frontiers,
     ranges: &[KeyRange],
     key: Option<&Key>,
-) -> Result<(Frontiers, Batches, Updates), SqlError> {
+) -> Result<(Progress, Batches, Updates), SqlError> {
     let (leases, totals) = of.settle(floor).await?;
-    let frontiers = totals.frontiers;
+    let frontiers = &totals.frontiers;
     let nodes = leases.leased.nodes();
     let id = (of.view.id, nodes.clone());
     let (reply, joined) = oneshot::channel();
@@ -116,7 +116,7 @@ pub async fn subscribe(
     };
     // The scans fail if a lease has expired, so their success shows that no shard has gone on.
     let snapshot = leases.leased.begin(ranges).await?;
-    Ok((frontiers, stream::iter(snapshot).flatten().boxed(), updates))
+    Ok((totals, stream::iter(snapshot).flatten().boxed(), updates))
 }
 
 impl Relay {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{StreamId, ViewId};
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::time::Time;
 use alluvium_core::view::ChangeLog;
 use alluvium_dataflow::copies::blocking;
 use alluvium_dataflow::feed::Updates;
@@ -20,7 +21,7 @@ use alluvium_dataflow::snapshot::Snapshot;
 use alluvium_dataflow::snapshot_request::Need;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{KeyRange, Output};
+use alluvium_views::dataflow::{KeyRange, Output, Progress};
 use alluvium_views::dataflow::{StepError, canonical, conform, nullable};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::cast;
@@ -66,6 +67,8 @@ pub struct Followed {
     pub snapshot: BatchStream,
     /// The frontier of each source stream.
     pub frontiers: BTreeMap<StreamId, Frontier>,
+    /// The horizon there, if the view has one.
+    pub horizon: Option<Time>,
     /// The changes.
     pub updates: Updates,
 }
@@ -218,9 +221,9 @@ impl ReadStored for Context {
                 let (shards, floor) = (self.shards(view, plan), frontiers(plan, &acknowledged));
                 // A lease has no access to indexes.
                 let (_, ranges) = ranges_with(plan, key, |order| order == 0)?;
-                let (frontiers, snapshot, updates) =
+                let (Progress { frontiers, marks, .. }, snapshot, updates) =
                     relay::subscribe(&shards, self.dataflows()?, floor, &ranges, key).await?;
-                return Ok(Followed { snapshot, frontiers, updates });
+                return Ok(Followed { snapshot, frontiers, horizon: marks.horizon, updates });
             }
             // The writer of a change log outlasts the node that it follows, so it need not wait for
             // this node's copy to be built.
@@ -243,7 +246,8 @@ impl ReadStored for Context {
             if reading.is_by_key.into_inner() {
                 self.record_read_by_key(&stored.rows, &reading.progress);
             }
-            Ok(Followed { snapshot, frontiers: reading.progress.frontiers, updates })
+            let Progress { frontiers, marks, .. } = reading.progress;
+            Ok(Followed { snapshot, frontiers, horizon: marks.horizon, updates })
         }
         .boxed()
     }

@@ -1,12 +1,12 @@
 //! The [change logs](alluvium_core::change_log) of views.
 //!
-//! Every node steps its copy of a view to frontiers of its own, so no node knows what another has
+//! Each holder steps its copy of a view to frontiers of its own, so none knows what another has
 //! sent. The log gives the changes one order and one set of offsets, and Raft keeps it.
 //!
 //! | module | subject |
 //! |---|---|
 //! | [`upkeep`] | creates and drops the streams, and runs the tasks of those that this node owns |
-//! | `writer`, `appender` | appends the changes of this node's copy, and snapshots |
+//! | `writer`, `appender` | appends the changes of one copy, and snapshots |
 //! | `trimming` | deletes the records that the history no longer needs |
 //! | `start`, `tail`, `subscriber` | follows a log for a subscriber or a sink |
 //! | `lease` | gives a view without the option `history` a log, for as long as it has subscribers |

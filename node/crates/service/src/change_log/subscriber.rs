@@ -161,11 +161,11 @@ impl Subscription<'_> {
 
     /// Adds the rows at a step. Those of other keys are left out before the log is added up.
     async fn add_snapshot(&mut self, records: PinnedLog, step: Step) -> Result<(), End> {
-        // This node's copy has the rows in order and by key, if it stands at the same step.
+        // A copy has the rows in order and by key, if it stands at the same step.
         if self.view.has_rows_by_frontier(self.node)
             && step.mark.generation == Some(self.view.rows.id())
         {
-            let Followed { mut snapshot, frontiers, updates } =
+            let Followed { mut snapshot, frontiers, updates, .. } =
                 engine(self.node).follow_key(&self.view.rows, self.key.as_ref()).await?;
             drop(updates);
             if frontiers == step.mark.inputs && self.view.has_rows_by_frontier(self.node) {

@@ -1,4 +1,4 @@
-//! Appends the changes of this node's copy of a view to its log.
+//! Appends the changes of one copy of a view to its log.
 //!
 //! An attempt cannot know where its predecessor's copy stood. Its first step is therefore
 //!
@@ -92,7 +92,13 @@ pub(super) async fn attempt(
         row_count: 0,
         snapshot: None,
     };
-    Box::pin(writer.write_difference(written, followed.snapshot, &followed.frontiers)).await?;
+    Box::pin(writer.write_difference(
+        written,
+        followed.snapshot,
+        &followed.frontiers,
+        followed.horizon,
+    ))
+    .await?;
     if writer.apply(Some(Update::Reached(Arc::new(followed.frontiers)))).await? {
         Box::pin(writer.follow(followed.updates)).await?;
         Box::pin(writer.finish()).await?;
@@ -107,8 +113,8 @@ impl Writer<'_> {
         written: PinnedLog,
         rows: BatchStream,
         frontiers: &Frontiers,
+        horizon: Option<Time>,
     ) -> Result<(), SqlError> {
-        let horizon = self.horizon();
         let codec = Arc::clone(&self.view.codec);
         let (counter, counted) = watch::channel(0);
         let present = rows.map(move |rows| {
@@ -155,12 +161,6 @@ impl Writer<'_> {
         self.mark.generation = Some(self.view.rows.id());
         self.row_count = *counted.borrow();
         Ok(())
-    }
-
-    /// Returns the horizon of the view, if it has one and this node has a copy or a shard of it.
-    fn horizon(&self) -> Option<Time> {
-        let statuses = self.engine.host().dataflows()?.statuses(self.view.rows.id());
-        statuses.iter().filter_map(|(_, status)| status.progress.marks.horizon).max()
     }
 
     async fn follow(&mut self, mut updates: Updates) -> Result<(), SqlError> {

@@ -36,7 +36,7 @@ pub(super) struct Subscription<'a> {
 impl Subscription<'_> {
     pub async fn run(mut self, from: &Begin) -> Result<Infallible, End> {
         let key = self.sender.key();
-        let Followed { mut snapshot, frontiers, mut updates } =
+        let Followed { mut snapshot, frontiers, mut updates, .. } =
             self.engine.follow_key(self.sender.rows, key.as_ref()).await?;
         self.check_current().await?;
         let epoch = self.table_epoch()?;
