@@ -8,7 +8,7 @@ from federation.servers import Node, until
 from .folds import ANN, FoldCase
 from .test_dataflow_erasure import HER_NAME
 from .test_erasure import ERASE, OTHERS, state_files_with
-from .test_erasure_shapes import DATAFLOW, ShapeCase
+from .test_erasure_shapes import DATAFLOW, EVENTS, EXPIRED, KEPT, TIMED, ShapeCase
 from .test_long_lived_erasure import PRICES
 
 
@@ -44,6 +44,19 @@ class HiddenKeys(FoldCase):
         self.assert_both("reach", (4,))
         until(lambda: not state_files_with(node, HER_NAME))
         self.assertIn("512 bytes", node.error(f"DELETE FROM orders WHERE customer = '{'x' * 513}'"))
+
+    def test_a_number_that_is_chosen_among_columns(self) -> None:
+        counts = "SELECT {} AS n, count(*) FROM orders GROUP BY 1"
+        node = self.start_both(
+            first=counts.format("coalesce(item, cents)"),
+            lowest=counts.format("least(item, cents)"),
+            chosen=counts.format("CASE WHEN customer <> 'dan' THEN item ELSE cents END"),
+        )
+        self.order(node, "dan", 9)
+        node.sql("DELETE FROM orders WHERE item = 9")
+        self.assert_both("first", (0, 1), (1, 2))
+        self.assert_both("lowest", (0, 1), (1, 2))
+        self.assert_both("chosen", (9, 1), (1, 2))
 
     def test_a_key_of_two_columns_in_one_text(self) -> None:
         node = self.start_both(
@@ -129,3 +142,27 @@ class TaggedUnions(ShapeCase):
         self.node.sql("DELETE FROM orders WHERE item = 1")
         for view in ("numbers", "joined"):
             self.check(f"TABLE {view}", ("order", 2), ("other", 1))
+
+
+class JoinedKeys(ShapeCase):
+    def test_the_key_as_the_other_input_of_a_join_has_it(self) -> None:
+        horizon = "WITH (final_after = '1 minute')"
+        join = "JOIN visits v ON o.customer = v.customer AND o.at = v.at"
+        who = "coalesce(o.customer, v.customer) AS who"
+        full = f"AS SELECT {who}, o.cents FROM orders o FULL {join}"
+        self.start(
+            f"CREATE STREAM visits {EVENTS} WITH ({TIMED})",
+            paired=f"{horizon} AS SELECT v.customer AS who, o.cents FROM orders o {join}",
+            either=full,
+            bounded=f"{horizon} {full}",
+        )
+        self.add(*EXPIRED, *KEPT, stream="visits")
+        self.node.sql("ALTER STREAM visits RENAME COLUMN customer TO visitor")
+        rows = self.node.sql("TABLE paired")
+        others = [row for row in rows if row[0] != ANN]
+        self.assertLess(len(others), len(rows))
+        self.erase()
+        for view in ("paired", "either", "bounded"):
+            self.check(f"SELECT * FROM {view} WHERE cents IS NOT NULL", *others)
+        visits = [(ANN,) for event in (*EXPIRED, *KEPT) if event[0] == ANN]
+        self.check("SELECT who FROM either WHERE cents IS NULL", *visits)

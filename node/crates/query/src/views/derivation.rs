@@ -8,7 +8,9 @@ use std::sync::Arc;
 use alluvium_views::fold::{Derivation, Evaluate, Operand};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, Literal};
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, CaseExpr, CastExpr, Column, Literal, lit,
+};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 
@@ -26,6 +28,9 @@ const INJECTIVE: &[&str] =
 
 /// The functions that return a part of a text.
 const PARTS: &[&str] = &["left", "right", "split_part", "substr"];
+
+/// The functions that return one of their arguments.
+const CHOICES: &[&str] = &["coalesce", "greatest", "least", "nullif", "nvl"];
 
 /// A [`Derivation`] whose spelling is not compiled yet.
 enum Relation {
@@ -54,7 +59,8 @@ pub(crate) fn derivation(
 pub(crate) fn is_injective(spelling: &Expr) -> bool {
     let function = spelling.downcast_ref::<ScalarFunctionExpr>();
     let target = spelling.downcast_ref::<CastExpr>().map(CastExpr::cast_type);
-    function.is_none_or(|function| INJECTIVE.contains(&function.name()))
+    !spelling.is::<CaseExpr>()
+        && function.is_none_or(|function| INJECTIVE.contains(&function.name()))
         && target.is_none_or(|target| target.is_string() || target.is_binary())
         && spelling.children().into_iter().all(is_injective)
 }
@@ -115,16 +121,21 @@ fn relation(expr: &Expr, column: usize) -> Relation {
 
     // The conditions of a `CASE` only choose among its results.
     let case = expr.downcast_ref::<CaseExpr>();
+    let is_choice = case.is_some() || function.is_some_and(|name| CHOICES.contains(&name));
     let operands = case.map_or_else(|| expr.children(), results_of);
     let mut variable = operands.iter().enumerate().filter(|it| !collect_columns(it.1).is_empty());
     let (Some((place, operand)), None) = (variable.next(), variable.next()) else {
-        let is_part = operands.iter().all(|it| matches!(relation(it, column), Relation::Part));
-        return if is_part { Relation::Part } else { Relation::Unknown };
+        let relations = operands.iter().map(|it| relation(it, column));
+        let revealing = Vec::from_iter(relations.filter(|it| !matches!(it, Relation::Part)));
+        if revealing.is_empty() {
+            return Relation::Part;
+        }
+        return chosen(&revealing).filter(|_| is_choice).unwrap_or(Relation::Unknown);
     };
 
     // One operand is no constant, so the expression is a function of that.
     match relation(operand, column) {
-        Relation::Identity { spelling, .. } if case.is_some() || function == Some("nullif") => {
+        Relation::Identity { spelling, .. } if is_choice => {
             Relation::Identity { spelling, is_total: false }
         }
         Relation::Identity { spelling, is_total } if is_spelling(expr) => {
@@ -136,6 +147,23 @@ fn relation(expr: &Expr, column: usize) -> Relation {
         Relation::Part => Relation::Part,
         Relation::Identity { .. } | Relation::Unknown => Relation::Unknown,
     }
+}
+
+/// Returns the relation of a choice between other columns and these, if they spell the key alike.
+///
+/// Another column can supply the same value. The result is therefore a spelling that is not
+/// injective, although it changes nothing.
+fn chosen(relations: &[Relation]) -> Option<Relation> {
+    let mut spellings = relations.iter().map(|relation| match relation {
+        Relation::Identity { spelling, .. } => Some(spelling),
+        Relation::Part | Relation::Unknown => None,
+    });
+    let first = spellings.next()??;
+    let spelling =
+        Arc::new(CaseExpr::try_new(None, vec![(lit(true), Arc::clone(first))], None).ok()?);
+    spellings
+        .all(|other| other == Some(first))
+        .then_some(Relation::Identity { spelling, is_total: false })
 }
 
 fn is_spelling(expr: &Expr) -> bool {

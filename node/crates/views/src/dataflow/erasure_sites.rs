@@ -288,6 +288,13 @@ impl Tracer<'_> {
                 *own = if is_total { *value } else { value.in_some_rows() };
             }
         }
+        if let [(side, rows)] = &sides[..]
+            && join.shows_pairs
+            && rows.flow != Flow::Retracted
+            && !is_optional(*side)
+        {
+            add_equal_columns(join, *side, rows, &mut output);
+        }
         Ok(Some(output))
     }
 
@@ -345,5 +352,21 @@ impl Tracer<'_> {
             rows = rows.found_by(finder);
         }
         Ok(Some(Trace { flow: Flow::Stored, ..rows }))
+    }
+}
+
+/// Marks the columns of a join's other input that equal the key in every pair with `rows`.
+fn add_equal_columns(join: &Join, side: usize, rows: &Trace, output: &mut Trace) {
+    let (input, other) = (&join.inputs[side], &join.inputs[1 - side]);
+    let is_always_paired = input.unpaired == UnpairedRows::Never;
+    let start = (1 - side) * join.inputs[0].width;
+    for (own, equal) in input.key_columns().into_iter().zip(other.key_columns()) {
+        let value = rows.columns[own];
+        // A key of several columns is found only if every copy of it is in all its rows.
+        let can_be_found = is_always_paired || rows.parts == 1;
+        if matches!(value, Value::Key { .. }) && equal < other.width && can_be_found {
+            output.columns[start + equal] =
+                if is_always_paired { value } else { value.in_some_rows() };
+        }
     }
 }

@@ -22,9 +22,9 @@ use crate::fold::is_measurement;
 /// The reason for which a view cannot follow a `DELETE`. It completes "the view …".
 pub type Obstacle = &'static str;
 
-pub(super) const KEEPS_VALUES: Obstacle = "may have deleted values in its state, and can find them \
-                                           only by a condition with = or IN on columns that it \
-                                           stores together, as they are or in another spelling";
+pub(super) const KEEPS_VALUES: Obstacle = "may have deleted values in its state, but cannot search \
+                                           them: it must store the columns of the condition \
+                                           themselves, which that must compare with = or IN";
 const MIXES_ROWS: Obstacle = "mixes the rows of the stream with others that it cannot compute \
                               again, so it cannot tell which are those of the deleted events";
 
@@ -88,7 +88,7 @@ impl Graph {
         for (id, node) in self.nodes.iter().enumerate() {
             let inputs = || node.inputs.iter().map(|input| &reaching[*input]);
             let mixes = match &node.operator {
-                Operator::Join(join) => join.is_full() && is_bounded[id],
+                Operator::Join(join) => join.is_full(),
                 operator => matches!(operator, Operator::Union),
             };
             if mixes && inputs().any(|it| has_erased(&it)) {

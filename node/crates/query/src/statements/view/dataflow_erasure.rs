@@ -193,7 +193,8 @@ fn effect_on(
         }
         effect.plan = plan.graph.plan_erasure(&effect.erased).or_else(|_| {
             effect.add_united(plan, keys, holds)?;
-            plan.graph.plan_erasure(&effect.erased)
+            let united = plan.graph.plan_erasure(&effect.erased);
+            united.or_else(|obstacle| effect.find_joined_column(plan, keys).ok_or(obstacle))
         })?;
         if effect.plan.has_tasks() {
             effect.hashes = effect.plan.hashes(&Vec::from_iter(keys.values().cloned()), sha256)?;
@@ -308,6 +309,26 @@ impl Effect {
             self.united.insert(stream.definition.name.clone());
         }
         Ok(())
+    }
+
+    /// Finds the column in which the other input of a full join has the key under another name.
+    /// Only with that column can the `coalesce` of both be searched.
+    fn find_joined_column(&mut self, plan: &DataflowPlan, keys: &NamedKeys) -> Option<ErasurePlan> {
+        let key = keys.values().next().filter(|_| keys.len() == 1)?;
+        let lacks_key =
+            |source: usize| self.erased.get(&(source as u16)).is_some_and(Vec::is_empty);
+        let (source, schema) =
+            sources_of(plan).into_iter().find(|(source, _)| lacks_key(*source))?;
+        let columns =
+            (0..).zip(schema.fields()).filter(|(_, it)| it.data_type() == key.data_type());
+        let mut plans = Vec::from_iter(columns.filter_map(|(column, _)| {
+            let mut erased = self.erased.clone();
+            erased.insert(source as u16, vec![column]);
+            Some((plan.graph.plan_erasure(&erased).ok()?, erased))
+        }));
+        let (found, erased) = plans.pop().filter(|_| plans.is_empty())?;
+        self.erased = erased;
+        Some(found)
     }
 
     fn notices(&self, name: &str, plan: &DataflowPlan) -> Vec<String> {

@@ -100,9 +100,8 @@ impl<'a> Planner<'a> {
             Err(Failure::Broken(error)) => return Err(error),
             Err(Failure::Unsearchable(place)) => {
                 let obstacle = format!(
-                    "may have deleted values in {place}, and can find them only by a condition \
-                     with = or IN on columns that it stores together, as they are or in another \
-                     spelling"
+                    "may have deleted values in {place}, but cannot search them: it must store the \
+                     columns of the condition themselves, which that must compare with = or IN"
                 );
                 let notices = vec![skip(context, self.name, &obstacle)?];
                 return Ok(Effect { counts: true, notices, ..Effect::default() });

@@ -222,7 +222,8 @@ impl Deleted<'_> {
         SqlError::invalid(format!(
             "{}, and a new generation would omit them. A replacement can keep them only if it \
              keeps the options, FROM, WHERE, GROUP BY and every aggregate: start from the query in \
-             SHOW VIEWS, which a rename may have rewritten. Otherwise keep this view and create \
+             SHOW VIEWS, which a rename may have rewritten. If a horizon frees its groups, the view \
+             must also have selected all their keys. Otherwise keep this view and create \
              another, or add WITH (accept_history_loss = true)",
             self.cause()
         ))
