@@ -42,6 +42,11 @@ async fn views_build_on_the_state_of_others() -> Result<()> {
 }
 
 #[tokio::test]
+async fn views_read_streams_beside_other_views() -> Result<()> {
+    run(&["unittest", "changes.test_mirrors"]).await
+}
+
+#[tokio::test]
 async fn layers_outlive_faults_and_an_upgrade() -> Result<()> {
     run_with_postgres("changes.test_faults").await
 }

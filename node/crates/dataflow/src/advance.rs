@@ -119,8 +119,16 @@ impl Stepper<'_> {
         let temporal = TemporalSteps::prepare(self.host, self.plan, state.progress.as_ref(), &pins);
         let temporal = Box::pin(temporal).await?;
         let mut size = StepSize::new(self.dataflows.step_events_max);
+        let mut has_unread_mirrors = self.plan.is_layered() && !self.plan.is_derived();
         loop {
             state = Box::pin(self.erase(state, &pins)).await?;
+
+            // Mirrors wait for the first step, which fixes where the copy begins its streams.
+            if has_unread_mirrors && state.progress.iter().any(|it| !it.usage.is_empty()) {
+                state = Box::pin(self.read_inputs(state)).await?;
+                has_unread_mirrors = false;
+                continue;
+            }
 
             // Deferred work comes first. After it, a step takes events and moves to the time.
             let mut progress = state.progress.clone().unwrap_or_default();

@@ -115,14 +115,13 @@ impl Stepper<'_> {
         let maintainer = Maintainer { host: self.host, time: None, closed: None };
         let plan = self.host.plan_of(view)?.of_shard(self.plan.shard)?;
         let acknowledged = self.host.pin_inputs(&plan, &Freshness::Linearizable).await?;
-        let (state, progress) = maintainer.lock(view, &plan).await?;
-        let pins = maintainer.pin_beyond(&plan, &progress, &acknowledged).await?;
-        let state = maintainer.advance(view, &plan, state, &pins).await?;
+        let locked = maintainer.lock(view, &plan).await?;
+        let state = maintainer.advance_beyond(view, &plan, locked, &acknowledged).await?;
         let state = self.drain(state).await?;
         let progress = state.progress.clone().ok_or_else(|| changed(view))?;
         let store = state.store.snapshot();
         drop(state);
-        let pins = maintainer.pin_beyond(self.plan, &progress, &pins).await?;
+        let pins = maintainer.pin_beyond(self.plan, &progress, &acknowledged).await?;
         Ok((Former { plan, store, progress }, pins))
     }
 

@@ -35,7 +35,8 @@ impl Stepper<'_> {
             return Ok(None);
         };
         let history = holds.history(self.view.id).cloned();
-        let expires = self.plan.streams.iter().any(|stream| stream.definition.retention.is_some());
+        let mut streams = self.plan.scans.iter().map(|scan| &self.plan.streams[scan.stream]);
+        let expires = streams.any(|stream| stream.definition.retention.is_some());
         if history.is_none() && expires {
             return Err(changed(self.view));
         }
@@ -79,7 +80,7 @@ impl Stepper<'_> {
 
         // First choice: the stored state.
         let freshness = Freshness::AtLeast(Vec::new());
-        let pins = self.host.pin_inputs(self.plan, &freshness).await?;
+        let pins = self.plan.scanned(&self.host.pin_inputs(self.plan, &freshness).await?);
         let plan = Arc::clone(self.plan);
         state = blocking(move || state.open_if_usable(&plan).map(|()| state)).await??;
         let obstacle = match state.progress.take() {

@@ -5,13 +5,15 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Changes, InputPosition, Journal, Output};
+use alluvium_views::dataflow::{Changes, InputPosition, Journal, Output, Place, conform};
 use arrow::array::RecordBatch;
-use futures::stream::{BoxStream, Fuse};
+use futures::stream::Fuse;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 
+use crate::copies::State;
 use crate::plan::{DataflowPlan, Input};
+use crate::rows::{Batches, begin_all, begin_mirror};
 use crate::store::StateStore;
 
 /// How far one node must read.
@@ -20,6 +22,8 @@ pub(crate) struct Aim {
     pub target: Source,
     /// It outlives a statement that is cancelled, but not the process.
     pub backfill: Option<Arc<Mutex<Backfill>>>,
+    /// True if the journal that the node has followed was interrupted, as by an erasure.
+    pub is_after_gap: bool,
 }
 
 /// The copy of an input, as it was while it was locked.
@@ -32,20 +36,26 @@ pub(crate) struct Source {
     pub rows: i64,
 }
 
+/// Brings a node to the rows that its input had at one moment.
 pub(crate) struct Backfill {
-    pub present: Scan,
+    present: Scan,
+    /// The place in the input's journal at which it has had those rows.
+    pub place: Place,
+    /// The rows to retract.
     pub former: Option<Scan>,
     /// Changes that have been read, and the number of those before them.
     ready: Option<Changes>,
     passed: u64,
 }
 
-/// A read of all rows of a source.
+/// A read of all rows of a source, or of the node's own mirror.
 pub(crate) struct Scan {
-    pub source: Source,
-    batches: Fuse<BoxStream<'static, Result<RecordBatch, SqlError>>>,
+    /// `None` stands for the mirror, which has only the columns of the node.
+    pub source: Option<Source>,
+    has_failed: bool,
+    batches: Fuse<Batches>,
     pending: RecordBatch,
-    count: i64,
+    pub count: i64,
 }
 
 /// The result of a read for one node.
@@ -81,21 +91,16 @@ impl Source {
         let Some(read) = read.map_err(SqlError::unavailable)? else { return Ok(Next::Lost) };
         position.place = read.place;
         position.rows = read.rows;
-        Ok(Next::Changes(input.net(vec![read.changes])?))
-    }
-}
-
-impl Input {
-    /// Returns the sum of changes of the input, in the columns that the node reads.
-    fn net(&self, parts: Vec<Changes>) -> Result<Changes, SqlError> {
-        let parts = parts.into_iter().map(|part| part.project(&self.columns, self.rows.schema()));
-        Ok(self.rows.net(parts.collect::<Result<_, _>>()?)?)
+        let changes = read.changes.project(&input.columns, input.rows.schema())?;
+        Ok(Next::Changes(input.rows.net(vec![changes])?))
     }
 }
 
 impl Backfill {
-    pub fn new(present: Scan, former: Option<Scan>) -> Backfill {
-        Backfill { present, former, ready: None, passed: 0 }
+    /// Begins to read the rows of `target`, whose copy must be locked.
+    pub async fn begin(target: &Source, former: Option<Scan>) -> Backfill {
+        let present = Scan::of_source(target).await;
+        Backfill { present, place: target.journal.end, former, ready: None, passed: 0 }
     }
 
     /// Returns up to `rows_max` changes after the first `taken`, and none at the end. Returns
@@ -126,18 +131,23 @@ impl Backfill {
                 former.fill().await?;
                 let batches = [&former.pending, &self.present.pending];
                 // Any division is right. If the columns differ, fewer rows cancel.
-                let counts = former.source.output().overlap(batches);
+                let counts = match &former.source {
+                    Some(source) => source.output().overlap(batches),
+                    None => {
+                        input.rows.overlap([batches[0], &self.present.projected(input, count)?])
+                    }
+                };
                 let counts = counts.unwrap_or_else(|_| batches.map(RecordBatch::num_rows));
-                parts.push(former.take(counts[0], -1));
+                parts.push(former.take(input, counts[0], -1)?);
                 count = counts[1];
             }
-            parts.push(self.present.take(count, 1));
+            parts.push(self.present.take(input, count, 1)?);
             if parts.iter().all(|part| part.weights.is_empty()) {
                 let mut scans = self.former.iter().chain([&self.present]);
-                let is_whole = scans.all(|scan| scan.count == scan.source.rows);
-                return Ok(Some(input.net(parts)?).filter(|_| is_whole));
+                let is_whole = scans.all(Scan::is_whole);
+                return Ok(Some(input.rows.net(parts)?).filter(|_| is_whole));
             }
-            self.ready = Some(input.net(parts)?);
+            self.ready = Some(input.rows.net(parts)?);
         }
     }
 }
@@ -149,27 +159,53 @@ impl fmt::Debug for Backfill {
 }
 
 impl Scan {
-    pub fn new(
-        source: &Source,
-        batches: BoxStream<'static, Result<RecordBatch, SqlError>>,
-    ) -> Scan {
-        let pending = RecordBatch::new_empty(Arc::clone(source.output().schema()));
-        Scan { source: source.clone(), batches: batches.fuse(), pending, count: 0 }
+    /// Begins to read a copy, which must be locked.
+    pub async fn of_source(source: &Source) -> Scan {
+        let batches = begin_all(Arc::clone(&source.plan), source.store.snapshot()).await;
+        Scan::new(Some(source.clone()), source.output(), batches)
+    }
+
+    /// Begins to read the mirror of an input, in a locked copy of `plan`.
+    pub async fn of_mirror(plan: &Arc<DataflowPlan>, input: &Input, state: &State) -> Scan {
+        let batches = begin_mirror(Arc::clone(plan), state.store.snapshot(), input.node).await;
+        Scan::new(None, &input.rows, batches)
+    }
+
+    fn new(source: Option<Source>, rows: &Output, batches: Batches) -> Scan {
+        let pending = RecordBatch::new_empty(Arc::clone(rows.schema()));
+        Scan { source, has_failed: false, batches: batches.fuse(), pending, count: 0 }
     }
 
     async fn fill(&mut self) -> Result<(), SqlError> {
-        if self.pending.num_rows() == 0
-            && let Some(batch) = self.batches.try_next().await?
-        {
+        if self.pending.num_rows() != 0 {
+            return Ok(());
+        }
+        let next = self.batches.try_next().await;
+        self.has_failed |= next.is_err();
+        if let Some(batch) = next? {
             self.pending = batch;
         }
         Ok(())
     }
 
-    fn take(&mut self, count: usize, weight: i64) -> Changes {
+    /// Returns true if a scan that has ended has missed no row.
+    fn is_whole(&self) -> bool {
+        !self.has_failed && self.source.as_ref().is_none_or(|source| source.rows == self.count)
+    }
+
+    /// Returns the next `count` rows, in the columns that the node reads.
+    fn projected(&self, input: &Input, count: usize) -> Result<RecordBatch, SqlError> {
         let rows = self.pending.slice(0, count);
+        if self.source.is_none() {
+            return Ok(rows);
+        }
+        Ok(conform(input.rows.schema(), rows.project(&input.columns)?.columns().to_vec(), count)?)
+    }
+
+    fn take(&mut self, input: &Input, count: usize, weight: i64) -> Result<Changes, SqlError> {
+        let rows = self.projected(input, count)?;
         self.pending = self.pending.slice(count, self.pending.num_rows() - count);
         self.count += count as i64;
-        Changes { rows, weights: vec![weight; count] }
+        Ok(Changes { rows, weights: vec![weight; count] })
     }
 }

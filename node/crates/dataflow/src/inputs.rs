@@ -9,6 +9,9 @@
 //!
 //! in the columns that it reads. Both are scanned side by side, so the rows that have stayed cancel
 //! before a step gets them. If a node cannot go on in either way, its copy is built again.
+//!
+//! A copy with mirrors may have a history, and is never built again for its inputs. Whatever has
+//! happened to the input or to the copy, such a node backfills `rows of the input − its mirror`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +29,6 @@ use crate::input_reads::{Aim, Backfill, Next, Scan, Source};
 use crate::layers::Locked;
 use crate::maintainer::changed;
 use crate::plan::Input;
-use crate::rows::begin_all;
 use crate::state::random_token;
 use crate::step_size::StepSize;
 
@@ -54,7 +56,12 @@ impl Stepper<'_> {
         // Let each node go on, or else all begin again.
         let mut aims = BTreeMap::new();
         for (input, target) in inputs.iter().zip(&targets) {
-            aims.extend(self.continued(&state, input, target).await?.map(|it| (input.node, it)));
+            let aim = if input.is_mirrored {
+                Some(self.mirrored(&mut state, input, target).await?)
+            } else {
+                self.continued(&state, input, target).await?
+            };
+            aims.extend(aim.map(|aim| (input.node, aim)));
         }
         if aims.len() != inputs.len() {
             state = blocking(move || state.discard().map(|()| state)).await??;
@@ -68,6 +75,23 @@ impl Stepper<'_> {
         }
         state.aims = aims;
         Ok(state)
+    }
+
+    /// Returns the aim of a node with a mirror. It forgets a position from which it cannot go on.
+    async fn mirrored(
+        &self,
+        state: &mut State,
+        input: &Input,
+        target: &Source,
+    ) -> Result<Aim, SqlError> {
+        let position = state.progress.as_ref().and_then(|it| it.links.inputs.get(&input.node));
+        let is_same_view = position.is_some_and(|position| position.view == target.view);
+        if is_same_view && let Some(aim) = self.continued(state, input, target).await? {
+            return Ok(aim);
+        }
+        forget_position(state, input);
+        let mirror = Scan::of_mirror(self.plan, input, state).await;
+        Ok(Aim { is_after_gap: is_same_view, ..with_backfill(target, Some(mirror)).await })
     }
 
     /// Returns the aim of a node that can go on from its position.
@@ -86,7 +110,8 @@ impl Stepper<'_> {
             let backfill = known.and_then(|aim| aim.backfill.clone());
             let goes_on =
                 position.is_loading == backfill.is_some() && target.continues(position)?;
-            return Ok(goes_on.then(|| Aim { target: target.clone(), backfill }));
+            let is_after_gap = known.is_some_and(|aim| aim.is_after_gap);
+            return Ok(goes_on.then(|| Aim { target: target.clone(), backfill, is_after_gap }));
         }
 
         // The input was replaced. A statement that still holds the former one may wait for this.
@@ -97,7 +122,7 @@ impl Stepper<'_> {
         };
         match source_of(position.view, &held) {
             Some(former) if former.continues(position)? => {
-                Ok(Some(with_backfill(target, Some(&former)).await))
+                Ok(Some(with_backfill(target, Some(Scan::of_source(&former).await)).await))
             }
             Some(_) | None => Ok(None),
         }
@@ -126,6 +151,10 @@ impl Stepper<'_> {
                     match self.next(input, &aim, &mut progress, size.events_max as usize).await? {
                         Next::Changes(changes) => supplied.changes.insert(input.node, changes),
                         Next::End => break,
+                        Next::Lost if input.is_mirrored => {
+                            forget_position(&mut state, input);
+                            return Err(changed(self.view));
+                        }
                         Next::Lost => {
                             blocking(move || state.discard()).await??;
                             return Err(changed(self.view));
@@ -135,10 +164,14 @@ impl Stepper<'_> {
                 state = self.step(state, Work::Changes(supplied), progress, &mut size).await?;
             }
 
-            // The former generation may have had rows that a `DELETE` has erased.
+            // The former rows may include some that a `DELETE` has erased.
             if let Some(backfill) = aim.backfill {
-                let has_former = backfill.lock().await.former.is_some();
+                let has_former =
+                    backfill.lock().await.former.as_ref().is_some_and(|it| it.count != 0);
                 state.status().has_leftovers |= has_former;
+            }
+            if aim.is_after_gap {
+                state = interrupt_journal(state).await?;
             }
             state.aims.remove(&input.node);
         }
@@ -166,7 +199,8 @@ impl Stepper<'_> {
         let mut backfill = backfill.lock().await;
 
         // The rows to retract are those at the end of the former generation's journal.
-        if let (Some(position), Some(Scan { source, .. })) = (&mut known, &backfill.former)
+        if let (Some(position), Some(Scan { source: Some(source), .. })) =
+            (&mut known, &backfill.former)
             && position.view == source.view
             && position.place != source.journal.end
         {
@@ -179,7 +213,7 @@ impl Stepper<'_> {
         };
         let is_loading = !changes.weights.is_empty();
         let rows = if is_loading { taken + changes.weights.len() as u64 } else { 0 };
-        let place = backfill.present.source.journal.end;
+        let place = backfill.place;
         positions
             .insert(input.node, InputPosition { view: aim.target.view, place, rows, is_loading });
         Ok(Next::Changes(changes))
@@ -221,16 +255,26 @@ fn source_of(view: ViewId, state: &State) -> Option<Source> {
     })
 }
 
-/// Begins the scans of a backfill. Both copies must be locked.
-async fn with_backfill(target: &Source, former: Option<&Source>) -> Aim {
-    let former = match former {
-        Some(former) => Some(scan(former).await),
-        None => None,
-    };
-    let backfill = Backfill::new(scan(target).await, former);
-    Aim { target: target.clone(), backfill: Some(Arc::new(Mutex::new(backfill))) }
+/// Returns the aim of a backfill that retracts the `former` rows. The target must be locked.
+async fn with_backfill(target: &Source, former: Option<Scan>) -> Aim {
+    let backfill = Arc::new(Mutex::new(Backfill::begin(target, former).await));
+    Aim { target: target.clone(), backfill: Some(backfill), is_after_gap: false }
 }
 
-async fn scan(source: &Source) -> Scan {
-    Scan::new(source, begin_all(Arc::clone(&source.plan), source.store.snapshot()).await)
+fn forget_position(state: &mut State, input: &Input) {
+    if let Some(progress) = &mut state.progress {
+        progress.links.inputs.remove(&input.node);
+    }
+}
+
+/// Passes a gap on to the readers of a copy, so that they too remove erased rows from disk.
+async fn interrupt_journal(mut state: WriteGuard) -> Result<WriteGuard, SqlError> {
+    let interrupt = move || {
+        state.amend(|_, progress| {
+            progress.links.journal.iter_mut().for_each(|it| it.interrupt(random_token()));
+            Ok(Writes::default())
+        })?;
+        Ok(state)
+    };
+    blocking(interrupt).await?
 }

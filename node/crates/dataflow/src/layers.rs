@@ -57,17 +57,17 @@ impl Maintainer<'_> {
         (state, progress): (WriteGuard, Progress),
         known: &Pins,
     ) -> Result<WriteGuard, SqlError> {
-        if plan.is_derived() {
-            let mut states = self.advance_derived(view, plan, vec![state], known).await?;
+        if plan.is_layered() {
+            let mut states = self.advance_layered(view, plan, vec![state], known).await?;
             return states.pop().ok_or_else(|| changed(view));
         }
         let pins = self.pin_beyond(plan, &progress, known).await?;
         self.advance(view, plan, state, &pins).await
     }
 
-    /// Advances open states of one [derived](DataflowPlan::is_derived) view to the same cut, which
+    /// Advances open states of one [layered](DataflowPlan::is_layered) view to the same cut, which
     /// includes `known`. Returns them in their order.
-    pub fn advance_derived<'a>(
+    pub fn advance_layered<'a>(
         &'a self,
         view: &'a View,
         plan: &'a Arc<DataflowPlan>,
@@ -83,6 +83,11 @@ impl Maintainer<'_> {
                 state.progress.iter().for_each(|it| merge(&mut floor.frontiers, &it.frontiers));
                 state = self.stepper(view, plan)?.seed_if_due(state, known).await?;
                 state.progress.iter().for_each(|it| merge(&mut floor.frontiers, &it.frontiers));
+                if let Some(inherited) =
+                    state.progress.as_ref().and_then(|it| it.inherited.as_ref())
+                {
+                    merge(&mut floor.frontiers, &inherited.frontiers);
+                }
                 locked.push(Locked { of: own.clone(), state, is_kept: true });
             }
 
@@ -91,7 +96,7 @@ impl Maintainer<'_> {
             let lock_all = async {
                 for Upstream { view, plan } in below.iter().rev() {
                     if !self.host.copies()?.is_near(view.id, plan, known) {
-                        self.reach(view, plan, known).await?;
+                        Maintainer { closed: None, ..*self }.reach(view, plan, known).await?;
                     }
                 }
                 for of in below {
@@ -137,9 +142,9 @@ impl Maintainer<'_> {
         pins: &Pins,
     ) -> Result<Vec<WriteGuard>, SqlError> {
         let time = Some(self.time.unwrap_or(self.host.copies()?.wall_time()));
-        let maintainer = Maintainer { time, ..*self };
         let mut advanced: BTreeMap<usize, Locked> = BTreeMap::new();
         while let Some(Locked { of, mut state, is_kept }) = waiting.pop() {
+            let maintainer = Maintainer { time, closed: self.closed.filter(|_| is_kept), ..*self };
             if !of.plan.layers.inputs.is_empty() {
                 let stepper = maintainer.stepper(&of.view, &of.plan)?;
                 state = Box::pin(stepper.aim(state, &mut advanced)).await?;
@@ -182,7 +187,7 @@ impl Maintainer<'_> {
         plan.layers.below.iter().map(|below| of(below).unwrap_or_default()).collect()
     }
 
-    /// Returns false if the rows of a derived copy are outdated although its frontiers may not be:
+    /// Returns false if the rows of a layered copy are outdated although its frontiers may not be:
     /// a view below it was replaced, or has an erasure.
     pub fn follows_inputs(&self, plan: &DataflowPlan, progress: &Progress) -> bool {
         let Ok(dataflows) = self.host.copies() else { return false };

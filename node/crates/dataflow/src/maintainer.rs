@@ -39,7 +39,7 @@ pub struct Maintainer<'a> {
     pub host: &'a dyn DataflowHost,
     /// The value that `now()` must reach. Without it, each call reads the clock.
     pub time: Option<Time>,
-    /// The closed time that a view with `idle_after` must reach. Only an audit sets it.
+    /// The closed time that a view with `idle_after` must reach. The views below it keep theirs.
     pub closed: Option<Closed>,
 }
 
@@ -58,8 +58,9 @@ impl Maintainer<'_> {
             }
             let (mut pins, closed) = newest?;
             let stepper = Stepper { closed, ..self.stepper(view, &plan)? };
-            let state = if plan.is_derived() {
-                self.advance_beyond(view, &plan, (state, progress), &pins).await?
+            let state = if plan.is_layered() {
+                let maintainer = Maintainer { closed, ..*self };
+                maintainer.advance_beyond(view, &plan, (state, progress), &pins).await?
             } else {
                 if !includes(&frontiers(&plan, &pins), &progress.frontiers) {
                     pins = self.pin_beyond(&plan, &progress, &pins).await?;
@@ -197,7 +198,7 @@ impl Maintainer<'_> {
                 progress.filter(|progress| time <= progress.time && !is_far_ahead(progress, time));
             let progress = progress.filter(|progress| self.has_erased(view, progress));
             let progress =
-                progress.filter(|it| !plan.is_derived() || self.follows_inputs(plan, it));
+                progress.filter(|it| !plan.is_layered() || self.follows_inputs(plan, it));
             progress.is_some_and(|progress| {
                 plan.streams.iter().all(|stream| {
                     let mut pins = pins[&stream.id].1.iter();

@@ -75,6 +75,8 @@ pub struct Input {
     pub columns: Vec<usize>,
     /// The rows of the node.
     pub rows: Output,
+    /// True if the next node is a [mirror](Operator::Mirror) of those.
+    pub is_mirrored: bool,
 }
 
 /// A view whose rows a dataflow stores, with the plan of that.
@@ -112,10 +114,21 @@ pub struct Heritage {
 }
 
 impl DataflowPlan {
+    /// Returns true if the plan builds on the state of other views, and so advances with them.
+    pub fn is_layered(&self) -> bool {
+        !self.layers.inputs.is_empty() || self.layers.fold.is_some()
+    }
+
     /// Returns true if the state follows from that of other views, and so has no history of its
     /// own.
     pub fn is_derived(&self) -> bool {
-        !self.layers.inputs.is_empty() || self.layers.fold.is_some()
+        self.is_layered() && self.layers.inputs.iter().all(|input| !input.is_mirrored)
+    }
+
+    /// Returns the entries for the streams whose events the plan reads itself.
+    pub fn scanned<T: Clone>(&self, by_stream: &BTreeMap<StreamId, T>) -> BTreeMap<StreamId, T> {
+        let own = by_stream.iter().filter(|(stream, _)| self.scans_events_of(**stream));
+        own.map(|(stream, value)| (*stream, value.clone())).collect()
     }
 
     /// Returns true if the result depends on `now()`, or on a view that follows the clock.

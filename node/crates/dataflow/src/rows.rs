@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{KeyRange, StepError, Stored};
+use alluvium_views::dataflow::{KeyRange, Operator, StepError, Stored};
 use arrow::array::RecordBatch;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
@@ -15,6 +15,9 @@ use crate::plan::DataflowPlan;
 
 /// Batches of a result, in stored order.
 pub type Batches = BoxStream<'static, Result<RecordBatch, SqlError>>;
+
+/// Receives a batch, and decides whether the read goes on.
+type Emit<'a> = dyn FnMut(RecordBatch) -> ControlFlow<()> + 'a;
 
 /// The most rows, and the most bytes, that a scan of several ranges holds in memory.
 const LISTED_MAX: (usize, usize) = (100_000, 32 << 20);
@@ -57,9 +60,29 @@ pub async fn begin_all(plan: Arc<DataflowPlan>, store: Arc<dyn Stored>) -> Batch
 
 /// Begins to read one range.
 pub async fn begin(plan: Arc<DataflowPlan>, store: Arc<dyn Stored>, chosen: Chosen) -> Batches {
+    begin_with(move |emit| plan.order(chosen.order).read(&*store, &chosen.range, emit)).await
+}
+
+/// Begins to read the rows of the mirror that follows an input node.
+pub(crate) async fn begin_mirror(
+    plan: Arc<DataflowPlan>,
+    store: Arc<dyn Stored>,
+    input: u16,
+) -> Batches {
+    begin_with(move |emit| match &plan.graph.nodes[usize::from(input) + 1].operator {
+        Operator::Mirror(rows) => rows.read(&*store, &rows.all(), emit),
+        _ => unreachable!("the planner adds a mirror right after its input"),
+    })
+    .await
+}
+
+/// Runs `read` on a thread of its own, and returns once that has its first rows.
+async fn begin_with(
+    read: impl FnOnce(&mut Emit<'_>) -> Result<(), StepError> + Send + 'static,
+) -> Batches {
     let (sender, mut receiver) = mpsc::channel(1);
     let read_all = move || {
-        let read = plan.order(chosen.order).read(&*store, &chosen.range, &mut |batch| {
+        let read = read(&mut |batch| {
             let sent = sender.blocking_send(Ok(Some(batch)));
             if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });

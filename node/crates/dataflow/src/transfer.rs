@@ -62,7 +62,8 @@ impl Maintainer<'_> {
     ) -> Result<FragmentOutput, SqlError> {
         let progress = self.stored_progress(view, plan).await?;
         let progress = progress.ok_or_else(|| SqlError::unavailable("it has no usable state"))?;
-        if self.host.holds().is_some_and(|holds| holds.has_overtaken(&progress.frontiers)) {
+        let positions = plan.scanned(&progress.frontiers);
+        if self.host.holds().is_some_and(|holds| holds.has_overtaken(&positions)) {
             return Err(SqlError::unavailable("its state needs events that have been deleted"));
         }
 
@@ -109,6 +110,7 @@ impl Stepper<'_> {
         let Ok(pins) = self.host.pin_inputs(self.plan, &Freshness::Linearizable).await else {
             return Ok((state, progress));
         };
+        let pins = self.plan.scanned(&pins);
         let events = pins.values().flat_map(|(_, pins)| pins).map(|pin| pin.end.since(pin.start));
         if events.sum::<u64>() <= REBUILT_EVENTS_MAX {
             return Ok((state, progress));

@@ -24,7 +24,7 @@ impl Meta {
     pub(super) fn contained_in(&self, readers: &BTreeSet<ViewId>) -> BTreeMap<String, ViewId> {
         let readers = self.views.generations().filter(|view| readers.contains(&view.id));
         let inputs =
-            readers.map(|it| Inputs::of(&it.definition.reads, self.streams(), self.views()));
+            readers.map(|it| Inputs::of_state(&it.definition, self.streams(), self.views()));
         let below = inputs.flat_map(|inputs| inputs.views).map(|entry| &entry.current);
         below.map(|view| (view.definition.name.clone(), view.id_in_plans())).collect()
     }
@@ -41,7 +41,7 @@ impl Meta {
             self.views.change_each(|view| Some(view.id) == id, |view| view.alias = Some(alias));
         }
         for view in self.views.generations().filter(|view| readers.contains(&view.id)) {
-            let inputs = Inputs::of(&view.definition.reads, &self.streams, self.views.entries());
+            let inputs = Inputs::of_state(&view.definition, &self.streams, self.views.entries());
             if let Some(history) = Arc::make_mut(&mut self.holds).views.get_mut(&view.id) {
                 Arc::make_mut(history).version.newest_view = inputs.version().newest_view;
             }

@@ -104,8 +104,8 @@ impl Meta {
             |view| alter.apply_to(view, name),
         );
         if stream.definition.schema.deleted() != new.schema.deleted() {
-            let erasing = self.erasing_views(alter.id);
-            self.views.start_over(alter.id, &new.name, &erasing);
+            let kept = &self.erasing_views(alter.id) | &self.layers_apart_from(alter.id);
+            self.views.start_over(alter.id, &new.name, &kept);
         }
         if *name != new.name {
             Arc::make_mut(&mut self.access).rename_table(name, &new.name);

@@ -67,7 +67,7 @@ impl Meta {
         let is_predecessor = |entry: &ViewEntry| {
             entry.current.id == lineage.predecessor && entry.current.definition.options.dataflow
         };
-        let inputs = Inputs::of(&definition.reads, &self.streams, self.views.entries()).version();
+        let inputs = Inputs::of_state(&definition, &self.streams, self.views.entries()).version();
         if !self.views.entries().get(&definition.name).is_some_and(is_predecessor)
             || !definition.options.dataflow
             || inputs != plan.inputs

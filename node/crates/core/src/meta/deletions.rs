@@ -286,6 +286,7 @@ impl Meta {
 
     /// Applies a deletion, also to streams that were dropped meanwhile and can be brought back.
     fn commit_deletion(&mut self, deletion: &Deletion) {
+        let mut changed = Vec::new();
         let named = self.streams.values_mut().map(|stream| (stream, true));
         let dropped = self.dropped.values_mut().map(|dropped| (&mut dropped.stream, false));
         for (stream, has_views) in named.chain(dropped) {
@@ -300,8 +301,12 @@ impl Meta {
             let schema = &mut Arc::make_mut(stream).definition.schema;
             *schema = schema.clone().with_history(history);
             if has_views {
-                self.views.start_over(stream.id, &stream.definition.name, &BTreeSet::new());
+                changed.push(Arc::clone(stream));
             }
+        }
+        for stream in changed {
+            let kept = self.layers_apart_from(stream.id);
+            self.views.start_over(stream.id, &stream.definition.name, &kept);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::holds::{CopyId, FlushedCopy, HeldStream, History, HoldChange, Holds, Inputs};
-use super::layers::is_layered;
+use super::layers::Layering;
 use super::members::{Member, MemberState};
 use super::version::{DATAFLOW_HISTORY, FORWARDED_READS};
 use super::view_placement::ViewPlacement;
@@ -113,7 +113,7 @@ impl Meta {
             return;
         }
 
-        // A dataflow contains the views below it, so its state ends with theirs. The proposer has
+        // The state of a dataflow ends with the views that it contains. The proposer has
         // accepted the loss, and the dataflow starts over at the events that remain.
         let ended = self.views.generations().filter(|view| self.has_outlived_its_inputs(view));
         let ended = BTreeSet::from_iter(ended.map(|view| view.id));
@@ -239,7 +239,8 @@ impl Meta {
 
         // Neither the switch to a replacement nor the commit of a deletion can be refused.
         let ids = Vec::from_iter(streams.iter().map(|stream| stream.id));
-        let awaits_rebuild = inputs.views.iter().any(|entry| entry.next.is_some())
+        let below = Inputs::of(&view.definition.reads, self.streams(), self.views());
+        let awaits_rebuild = below.views.iter().any(|entry| entry.next.is_some())
             || !self.deletions.pending_in(&ids).is_empty()
             || inherited.is_some();
 
@@ -293,14 +294,15 @@ impl Meta {
         holders
     }
 
-    /// Returns true for a dataflow that computes all views below it from their events.
+    /// Returns true for a dataflow that cannot be built from the rows of other views.
     fn reads_events(&self, view: &View) -> bool {
         let definition = &view.definition;
-        definition.options.dataflow && !is_layered(definition, self.streams(), self.views())
+        definition.options.dataflow
+            && Layering::of(definition, self.streams(), self.views()) != Layering::Derived
     }
 
     fn inputs_of(&self, view: &View) -> Inputs<'_> {
-        Inputs::of(&view.definition.reads, self.streams(), self.views())
+        Inputs::of_state(&view.definition, self.streams(), self.views())
     }
 
     fn partition_of(&self, group: GroupId) -> Option<(StreamId, PartitionNumber)> {

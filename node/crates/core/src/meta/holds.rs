@@ -28,7 +28,7 @@ use std::sync::Arc;
 use super::erasures::Erasures;
 use crate::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use crate::stream::{Frontier, Stream};
-use crate::view::{View, ViewEntry};
+use crate::view::{View, ViewDefinition, ViewEntry};
 
 /// An offset in each partition of some streams.
 pub type Positions = BTreeMap<StreamId, Frontier>;
@@ -362,6 +362,16 @@ impl<'a> Inputs<'a> {
         streams: &'a BTreeMap<String, Arc<Stream>>,
         views: &'a BTreeMap<String, ViewEntry>,
     ) -> Inputs<'a> {
+        Inputs::through(reads, streams, views, |_| true)
+    }
+
+    /// Like [`Inputs::of`], but looks only below the views that `passes` accepts.
+    pub(super) fn through(
+        reads: &[String],
+        streams: &'a BTreeMap<String, Arc<Stream>>,
+        views: &'a BTreeMap<String, ViewEntry>,
+        passes: fn(&ViewDefinition) -> bool,
+    ) -> Inputs<'a> {
         let mut inputs = Inputs::default();
         let mut seen = BTreeSet::new();
         let mut left = Vec::from_iter(reads);
@@ -374,7 +384,9 @@ impl<'a> Inputs<'a> {
             }
             if let Some(entry) = views.get(name) {
                 inputs.views.push(entry);
-                left.extend(&entry.current.definition.reads);
+                if passes(&entry.current.definition) {
+                    left.extend(&entry.current.definition.reads);
+                }
             }
         }
         inputs

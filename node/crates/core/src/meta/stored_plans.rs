@@ -67,11 +67,10 @@ fn decode_plan(reader: &mut Reader<'_>) -> Result<StoredPlan, Malformed> {
 impl Meta {
     pub(super) fn store_plan(&mut self, command: &StorePlan) -> MetaOutcome {
         let is_awaited = |view: &View| {
-            let reads = &view.definition.reads;
             view.id == command.view
                 && view.definition.options.dataflow
                 && view.next_plan_number() == command.plan.number
-                && Inputs::of(reads, &self.streams, self.views.entries()).version()
+                && Inputs::of_state(&view.definition, &self.streams, self.views.entries()).version()
                     == command.inputs
         };
         if !self.views.generations().any(is_awaited) {

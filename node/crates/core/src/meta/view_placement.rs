@@ -17,7 +17,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::holds::Inputs;
-use super::layers::is_layered;
+use super::layers::Layering;
 use super::locality::{Closeness, is_within};
 use super::members::{Member, MemberState};
 use crate::ids::{NodeId, ViewId};
@@ -87,7 +87,7 @@ pub fn most_demanding<'a>(inputs: &[&'a Stream]) -> Option<&'a StreamDefinition>
 }
 
 fn builds_on_others(view: &ViewDefinition, streams: &Streams, views: &Views) -> bool {
-    !view.has_state() || is_layered(view, streams, views)
+    !view.has_state() || Layering::of(view, streams, views) != Layering::Contained
 }
 
 /// Returns the views whose stored rows a view builds on, at any depth.

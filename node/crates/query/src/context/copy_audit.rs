@@ -7,7 +7,7 @@ use alluvium_core::view::View;
 use alluvium_dataflow::copies::blocking;
 use alluvium_dataflow::maintainer::{Maintainer, changed};
 use alluvium_dataflow::plan::DataflowPlan;
-use alluvium_dataflow::ranges::has_events_from;
+use alluvium_dataflow::ranges::{Pins, has_events_from};
 use alluvium_dataflow::rows::{Batches, begin_all};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::tag::CommandTag;
@@ -33,12 +33,18 @@ impl Context {
         let mut held = self.maintainer().read(view, plan, &pins).await?;
         scratch = blocking(move || scratch.clear().map(|()| scratch)).await??;
         (scratch, _) = self.maintainer().stepper(view, plan)?.open(scratch).await?;
-        if plan.is_derived() {
+        let history = self.host.view_holds().and_then(|holds| holds.history(view.id).cloned());
+        let has_events = |pins: &Pins| {
+            history.as_ref().is_none_or(|it| has_events_from(&plan.scanned(pins), &it.origins))
+        };
+        let is_built_together = plan.is_layered() && has_events(&pins);
+        if is_built_together {
             // Other views cannot go back, so both copies must read them at the same moment.
             drop(held);
-            let (state, _) = self.maintainer().lock(view, plan).await?;
-            let both =
-                self.maintainer().advance_derived(view, plan, vec![state, scratch], &pins).await?;
+            let (state, progress) = self.maintainer().lock(view, plan).await?;
+            let maintainer =
+                Maintainer { closed: Some(progress.marks.closed), ..self.maintainer() };
+            let both = maintainer.advance_layered(view, plan, vec![state, scratch], &pins).await?;
             let [state, second] = <[_; 2]>::try_from(both).map_err(|_| changed(view))?;
             (held, scratch) = (state.snapshot(), second);
         }
@@ -47,10 +53,9 @@ impl Context {
 
         let reached = Freshness::AsOf(progress.frontiers.clone().into_iter().collect());
         let pins = self.pin_sources(plan, &reached).await?;
-        let history = self.host.view_holds().and_then(|holds| holds.history(view.id).cloned());
         let mut rebuilt = None;
-        if history.as_ref().is_none_or(|history| has_events_from(&pins, &history.origins)) {
-            if !plan.is_derived() {
+        if is_built_together || !plan.is_layered() && has_events(&pins) {
+            if !is_built_together {
                 let closed = Some(progress.marks.closed);
                 let maintainer = Maintainer { time: progress.time, closed, ..self.maintainer() };
                 scratch = maintainer.advance(view, plan, scratch, &pins).await?;

@@ -70,7 +70,7 @@ impl Maintain for Context {
             let progress = self.maintainer().stored_progress(view, &plan).await?;
             // The catalog forgets an erasure once every holder has reported its copy.
             let progress = progress.filter(|it| self.maintainer().has_erased(view, it));
-            Ok(progress.unwrap_or_default().frontiers)
+            Ok(plan.scanned(&progress.unwrap_or_default().frontiers))
         }
         .boxed()
     }
@@ -216,7 +216,7 @@ impl Context {
             let history = holds.as_ref().and_then(|holds| holds.history(id));
             history.map(|history| history.erasures.newest).or_else(|| {
                 let mut current = views.values().map(|entry| &entry.current);
-                let heir = current.find(|view| plan.is_derived() && view.id == id)?;
+                let heir = current.find(|view| plan.is_layered() && view.id == id)?;
                 heir.lineage.as_ref()?.ended_predecessor().map(|_| heir.id.0)
             })
         });

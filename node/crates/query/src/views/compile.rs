@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::sync::{Arc, OnceLock};
 
 use alluvium_core::ids::StreamId;
-use alluvium_core::meta::layers::is_layered;
+use alluvium_core::meta::layers::Layering;
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{Companion, Dialect, View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::plan::DataflowPlan;
@@ -330,8 +330,12 @@ impl Compile for Base {
             return Ok(None);
         };
         let Planned { plan, state, .. } = self.plan(read, task)?;
-        let (query, views) = self.inlined(&plan, task)?;
-        let (former_query, _) = self.inlined(former.plan.query(), task)?;
+        let layering = Layering::of(task.definition, task.catalog, task.views);
+        let (query, views) = self.inlined(&plan, layering, task)?;
+        let (former_query, former_views) = self.inlined(former.plan.query(), layering, task)?;
+        if !views.mirrored_ids().starts_with(&former_views.mirrored_ids()) {
+            return Ok(None);
+        }
         let options = &task.definition.options;
         let planner = Planner { state: &state, query: &query, views: &views, options };
         Ok(planner.inherit(&former_query, predecessor))
@@ -439,23 +443,35 @@ impl Base {
     ) -> Result<CompiledView, SqlError> {
         validation::dataflow_options(task.definition)?;
         let definition = ViewDefinition { reads: reads.clone(), ..task.definition.clone() };
-        let is_layered = is_layered(&definition, task.catalog, task.views);
-        let (whole, views) = if is_layered {
-            (self.over_inputs(query.clone(), task)?, ViewsRead::default())
+        let layering = Layering::of(&definition, task.catalog, task.views);
+        let part = match layering {
+            Layering::Contained => query.clone(),
+            Layering::Derived | Layering::Mirrored => {
+                self.over_inputs(query.clone(), layering, task)?
+            }
+        };
+        let is_derived = layering == Layering::Derived;
+        let (whole, views) = if is_derived {
+            (part.clone(), ViewsRead::default())
         } else {
-            self.inlined(query, task)?
+            self.inlined(query, layering, task)?
         };
         validation::deterministic(&whole, &task.definition.dialect)?;
         validation::ordered_limits(&whole, false)?;
         validation::ordered_windows(&whole, false)?;
-        // A stored plan calls the functions of PostgreSQL's dialect. A layered view needs none.
+        // A stored plan calls the functions of PostgreSQL's dialect. A derived view needs none.
         let generation =
-            task.generation.filter(|_| !is_layered && task.definition.dialect != Dialect::Original);
+            task.generation.filter(|_| !is_derived && task.definition.dialect != Dialect::Original);
         let options = &task.definition.options;
         let planner = Planner { state, query: &whole, views: &views, options };
         let (dataflow, plan_to_store) = planner.plan(generation).map_err(or_plain_view)?;
         let plan = stored_scan(query.schema(), dataflow.graph.output.schema(), &dataflow.order)?;
-        let part = Some(if is_layered { whole.clone() } else { query.clone() });
+        if layering == Layering::Mirrored && dataflow.scans.is_empty() {
+            return Err(SqlError::unsupported(
+                "no row depends on the streams that the query names: remove them",
+            ));
+        }
+        let part = Some(part);
         let query = query.clone();
         Ok(CompiledView {
             maintained: None,
@@ -470,16 +486,19 @@ impl Base {
         })
     }
 
-    /// Replaces the views in a query of the task by their queries.
+    /// Replaces the views in a query of the task by their queries, except those that it mirrors.
     fn inlined(
         &self,
         query: &LogicalPlan,
+        layering: Layering,
         task: &Task<'_>,
     ) -> Result<(LogicalPlan, ViewsRead), SqlError> {
         inline::inline(query, &|name| {
             let (view, compiled) = self.below(name, task)?;
             let query = compiled.plan.query().clone();
-            Ok(Inlined { view, query, is_outdated: compiled.is_outdated })
+            let is_mirrored = layering == Layering::Mirrored && view.definition.materialized;
+            let mirrored = is_mirrored.then(|| self.mirrored(name, task)).transpose()?;
+            Ok(Inlined { view, query, is_outdated: compiled.is_outdated, mirrored })
         })
     }
 

@@ -52,7 +52,7 @@ fn due_copies(node: &Node, checked: &mut Checked) -> Vec<(Arc<View>, CopyId)> {
     let mut due = Vec::new();
     for view in views.values().flat_map(|entry| entry.next.iter().chain([&entry.current])) {
         let Some(history) = holds.history(view.id) else { continue };
-        let interval = interval(&Inputs::of(&view.definition.reads, &streams, &views).streams);
+        let interval = interval(&Inputs::of_state(&view.definition, &streams, &views).streams);
         for id in own_copies(node, history) {
             let since = checked.get(&(view.id, id));
             if history.flushed.contains_key(&id) && since.is_some_and(|it| it.elapsed() < interval)
@@ -85,7 +85,7 @@ fn interval(streams: &[&Stream]) -> Duration {
 async fn if_moved(node: &Node, view: &View, id: CopyId) -> Option<FlushedCopy> {
     // The version is taken before the plan, so that it is never the newer of the two.
     let (streams, views) = node.views.catalogs();
-    let version = Inputs::of(&view.definition.reads, &streams, &views).version();
+    let version = Inputs::of_state(&view.definition, &streams, &views).version();
 
     // The upkeep of a view that cannot be planned reports that.
     let engine = node.statements.engine(&Caller::Unrestricted);

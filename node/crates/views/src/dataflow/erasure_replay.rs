@@ -39,7 +39,10 @@ pub(super) fn routes(graph: &Graph, node: NodeId, input: usize) -> Option<Vec<Ro
                 open.extend(graph.nodes[origin].inputs.iter().map(|it| (*it, through.clone())));
                 continue;
             }
-            Operator::Constant(_) | Operator::Upsert(_) | Operator::Group(_) => 0,
+            Operator::Constant(_)
+            | Operator::Upsert(_)
+            | Operator::Mirror(_)
+            | Operator::Group(_) => 0,
             Operator::Join(join)
                 if join.keeps_append_only()
                     && (join.bands.is_none() || join.inputs[0].has_plain_key()) =>
@@ -70,6 +73,9 @@ impl Route {
             Operator::Constant(rows) => Changes::inserting(&origin.schema, rows)?,
             _ if entries.is_empty() => Changes::none(&origin.schema),
             Operator::Group(group) => retracted(group.retractions(entries)?.0),
+            Operator::Mirror(rows) => {
+                counted(rows.codec.decode(entries.iter().map(|(key, _)| &key[..]))?, entries)
+            }
             Operator::Upsert(table) => {
                 let rows = entries.iter().map(|(_, value)| upsert::decode(value).map(|it| it.1));
                 let rows = table.output.decode(rows.collect::<Result<Vec<_>, _>>()?)?;

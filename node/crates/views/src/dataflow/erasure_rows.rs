@@ -26,9 +26,10 @@ impl Graph {
     /// Returns true if each event is stored as it comes, and all operators can retract it.
     #[must_use]
     pub fn can_erase_rows(&self) -> bool {
-        use Operator::{Constant, Filter, Join, Project, Source, Union, Upsert};
+        use Operator::{Constant, Filter, Input, Join, Mirror, Project, Source, Union, Upsert};
         self.nodes.iter().all(|node| match &node.operator {
-            Source(_) | Constant(_) | Upsert(_) | Filter(_) | Project(_) | Union => true,
+            Source(_) | Constant(_) | Upsert(_) | Filter(_) | Project(_) | Union | Input
+            | Mirror(_) => true,
             Join(join) => join.bands.is_none() || join.inputs[0].has_plain_key(),
             _ => false,
         })

@@ -84,6 +84,7 @@ fn operator_text(operator: &Operator) -> String {
     match operator {
         Operator::Source(input) => format!("source {input}"),
         Operator::Input => "input".into(),
+        Operator::Mirror(_) => "mirror".into(),
         Operator::Fold(fold) => fold.description(),
         Operator::Gate(gate) => gate.description(),
         Operator::Upsert(upsert) => upsert.description(),

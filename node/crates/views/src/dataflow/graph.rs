@@ -54,6 +54,8 @@ pub enum Operator {
     Source(usize),
     /// The changes of another view.
     Input,
+    /// Passes on the changes of an [`Operator::Input`], and stores their sum.
+    Mirror(Box<Output>),
     /// The groups of a fold whose events are the input.
     Fold(Box<Fold>),
     /// The events that have not expired.
@@ -106,6 +108,7 @@ impl Operator {
             Operator::Join(join) => join.keeps_append_only(),
             Operator::Group(group) => group.keeps_append_only(),
             Operator::Input
+            | Operator::Mirror(_)
             | Operator::Fold(_)
             | Operator::Upsert(_)
             | Operator::Window(_)

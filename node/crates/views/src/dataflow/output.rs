@@ -62,6 +62,14 @@ impl Output {
         Output::below(prefix_of(OUTPUT_NODE, ROWS_PART), schema, order)
     }
 
+    /// Stores the rows of the [mirror](super::Operator::Mirror) at a node.
+    ///
+    /// # Errors
+    /// See [`Output::new`].
+    pub fn of_mirror(node: u16, schema: &SchemaRef) -> Result<Output, ArrowError> {
+        Output::below(prefix_of(node, 0), schema, &[])
+    }
+
     pub(super) fn below(
         prefix: Vec<u8>,
         schema: &SchemaRef,

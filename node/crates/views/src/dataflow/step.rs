@@ -208,6 +208,7 @@ pub(super) fn step_with(
         let mut output = match &node.operator {
             Operator::Source(_) if events.is_empty() => Changes::none(&node.schema),
             Operator::Input => purpose.input(id, node),
+            Operator::Mirror(rows) => rows.apply(inputs[0], &mut spaces[0])?,
             Operator::Fold(fold) => {
                 let (changes, is_sweeping) =
                     fold.apply(&inputs[0].rows, &mut spaces, &mut progress.links, &mut context)?;
@@ -416,6 +417,6 @@ pub(super) fn spaces_of(node: &Node) -> u16 {
         Operator::Join(_) | Operator::Timer(_) | Operator::Window(_) => 2,
         Operator::TemporalJoin(_) | Operator::Fold(_) => 3,
         Operator::Group(group) => group.spaces(),
-        Operator::Upsert(_) => 1,
+        Operator::Upsert(_) | Operator::Mirror(_) => 1,
     }
 }

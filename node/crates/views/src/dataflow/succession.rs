@@ -181,8 +181,9 @@ impl Succession {
         former: &Progress,
     ) -> Option<Succession> {
         let KeptRows::Groups(groups) = &kept.rows else { return None };
-        let is_table =
-            |id: &NodeId| matches!(former_graph.nodes[*id].operator, Operator::Upsert(_));
+        let is_table = |id: &NodeId| {
+            matches!(former_graph.nodes[*id].operator, Operator::Upsert(_) | Operator::Mirror(_))
+        };
         let tables = (0..former_graph.nodes.len()).filter(is_table);
         let replayed = BTreeSet::from_iter(tables.chain(groups.values().copied()));
         let mut tasks = VecDeque::from([Task::Begin(Vec::new())]);
@@ -353,8 +354,11 @@ fn read(
     Ok((entries, next))
 }
 
-/// Returns the rows that an aggregate or a table has passed on for these entries.
+/// Returns the rows that an aggregate, a table or a mirror has passed on for these entries.
 fn stored_rows(operator: &Operator, mut entries: Entries) -> Result<Changes, StepError> {
+    if let Operator::Mirror(rows) = operator {
+        return counted_rows(&rows.codec, PREFIX_BYTES, &entries);
+    }
     if let Operator::Upsert(table) = operator {
         let rows = entries.iter().map(|(_, entry)| upsert::decode(entry).map(|(_, row)| row));
         let rows = table.output.decode(rows.collect::<Result<Vec<_>, _>>()?)?;

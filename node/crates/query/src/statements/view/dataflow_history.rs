@@ -1,6 +1,6 @@
 //! Keeps statements from discarding the state of dataflows whose events retention has deleted.
 //!
-//! A dataflow contains the views that it reads, and its state belongs to one plan. A change below
+//! A dataflow may contain views that it reads, and its state belongs to one plan. A change below
 //! it can therefore discard that state, as a change of the view itself does ([`super::history`]).
 //!
 //! These checks concern only the dataflows that have lost events. If another one loses its first
@@ -12,9 +12,10 @@ use std::sync::Arc;
 
 use alluvium_core::ids::StreamId;
 use alluvium_core::meta::holds::Inputs;
+use alluvium_core::meta::layers::Layering;
 use alluvium_core::meta::{AlterStream, RenameView};
 use alluvium_core::stream::{Stream, StreamCatalog};
-use alluvium_core::view::{View, ViewCatalog, ViewEntry};
+use alluvium_core::view::{View, ViewCatalog, ViewDefinition, ViewEntry};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::view::HistoryLoss;
 
@@ -42,7 +43,7 @@ pub(super) async fn start_notices(
     };
     let Some(holds) = context.host.view_holds() else { return notices };
     let freshness = Freshness::AtLeast(Vec::new());
-    for stream in &plan.streams {
+    for stream in plan.streams.iter().filter(|stream| plan.scans_events_of(stream.id)) {
         let expires = super::history::may_have_expired(stream) || holds.has_released(stream.id);
         if !expires || stream.definition.schema.is_table() {
             continue;
@@ -60,7 +61,8 @@ pub(super) async fn start_notices(
     }
     let (streams, views) = context.host.catalogs();
     let below = Inputs::of(&compiled.reads, &streams, &views).views;
-    if !notices.is_empty() && below.iter().any(|entry| entry.current.definition.has_state()) {
+    let has_state = below.iter().any(|entry| entry.current.definition.has_state());
+    if has_state && !plan.is_layered() && !notices.is_empty() {
         notices.push(format!(
             "view \"{name}\" computes the views below it again from those events, without their \
              history; see docs/VIEWS.md, \"Views over views\""
@@ -72,7 +74,11 @@ pub(super) async fn start_notices(
 /// Returns the names of the dataflows with deleted events that contain the view `name`.
 pub(super) fn readers_with_history(context: &Context, name: &str) -> Vec<String> {
     let (streams, views) = context.host.catalogs();
-    let readers = irreplaceable_readers(context, name, &streams, &views);
+    let mut readers = irreplaceable_readers(context, name, &streams, &views);
+    readers.retain(|view| {
+        let contained = Inputs::of_state(&view.definition, &streams, &views).views;
+        contained.iter().any(|entry| entry.current.definition.name == name)
+    });
     let mut names = Vec::from_iter(readers.iter().map(|view| view.definition.name.clone()));
     names.dedup();
     names
@@ -100,6 +106,28 @@ pub(super) fn check_readers(
         ));
     }
     Ok(notices)
+}
+
+/// Checks that the dataflows with deleted events can still mirror their inputs once a materialized
+/// view has this definition. They cannot if it brings shards.
+pub(super) fn check_mirrors(
+    context: &Context,
+    definition: &ViewDefinition,
+) -> Result<(), SqlError> {
+    let name = &definition.name;
+    let (streams, views) = context.host.catalogs();
+    let mut replaced = BTreeMap::clone(&views);
+    if let Some(entry) = replaced.get_mut(name).filter(|_| definition.materialized) {
+        Arc::make_mut(&mut entry.current).definition.clone_from(definition);
+    }
+    for view in irreplaceable_readers(context, name, &streams, &views) {
+        let [before, after] =
+            [&*views, &replaced].map(|views| Layering::of(&view.definition, &streams, views));
+        if before == Layering::Mirrored && after != before {
+            return Err(refusal(&format!("this replacement of \"{name}\""), view));
+        }
+    }
+    Ok(())
 }
 
 /// Checks that every dataflow over a stream can be built again, as `DELETE` requires in a

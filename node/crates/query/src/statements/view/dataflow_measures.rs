@@ -43,7 +43,7 @@ pub(super) async fn inherit(
     // Plan the replacement for the events that are left.
     let (streams, views) = context.host.catalogs();
     let pins = context.pin_sources(plan, &Freshness::Linearizable).await?;
-    let (starts, since) = retained(context, &holds, &pins).await?;
+    let (starts, since) = retained(context, &holds, &plan.scanned(&pins)).await?;
     let cut = Box::pin(watermarks(context, view, plan, &pins)).await?;
     let predecessor = Predecessor { stored: &stored.bytes, plan, starts: &starts, cut: &cut };
     let planned = context.compiler.heir(definition, known, &predecessor, &streams, &views)?;
@@ -70,7 +70,7 @@ pub(super) async fn inherit(
 
     let edit = Edit::Measures(sources);
     let lineage = Lineage { predecessor: view.id, edit, counts_deleted: false, late_measures };
-    let inputs = Inputs::of(&definition.reads, &streams, &views).version();
+    let inputs = Inputs::of_state(definition, &streams, &views).version();
     let plan = StorePlan { view: view.id, inputs, plan: StoredPlan { number: 1, bytes } };
     let created_at = context.dataflows()?.wall_time();
     let heir = DataflowHeir { lineage, definition: definition.clone(), created_at, starts, plan };

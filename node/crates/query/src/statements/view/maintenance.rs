@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::meta::holds::Inputs;
-use alluvium_core::meta::version::{
-    ClusterVersionTooLow, DATAFLOW_HISTORY, SHARED_STATE, TIME_IN_VIEWS,
-};
+use alluvium_core::meta::version::{ClusterVersionTooLow, DATAFLOW_HISTORY, TIME_IN_VIEWS};
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_sql::error::SqlError;
 
+use super::layers::Layers;
 use crate::context::Context;
 use crate::views::compile::{CompiledView, ReferencedView};
 use crate::views::dataflow::{clock, temporal};
@@ -28,17 +27,9 @@ pub(super) fn compile(
     views: &ViewCatalog,
     notices: &mut Vec<String>,
 ) -> Result<Arc<CompiledView>, SqlError> {
-    // A view that has computed its inputs itself may have a history that those lack.
-    let replaced = views.get(&definition.name).map(|entry| entry.current.id);
-    let has_history = |id| context.host.view_holds().is_some_and(|it| it.lost(id).is_some());
-    let may_layer =
-        SHARED_STATE <= context.host.cluster_version() && !replaced.is_some_and(has_history);
+    let layers = Layers { context, streams, views, asks_for_dataflow: definition.options.dataflow };
     let compile = |definition: &ViewDefinition| {
-        let mut layered = definition.clone();
-        layered.options.layered = may_layer;
-        let compiled = context.compiler.compile(&layered, streams, views);
-        let compiled =
-            compiled.or_else(|_| context.compiler.compile(definition, streams, views))?;
+        let compiled = layers.compile(definition)?;
         check_cluster_version(context, definition, &compiled, views)?;
         Ok::<_, SqlError>(compiled)
     };
@@ -95,22 +86,21 @@ pub(super) fn scans_at_each_read(
     definition.materialized && !has_state && scans_events(&compiled.reads, views)
 }
 
-/// Returns a notice for each view with a retention whose rows a materialized view gets at read
-/// time.
+/// Returns a notice for each view with a retention whose dropped rows a materialized view loses.
 pub(super) fn retention_notices(
     definition: &ViewDefinition,
     compiled: &CompiledView,
     views: &ViewCatalog,
 ) -> Vec<String> {
     let mut notices = Vec::new();
-    if !definition.materialized || compiled.dataflow.is_some() {
+    if !definition.materialized || compiled.dataflow.iter().any(|plan| !plan.is_layered()) {
         return notices;
     }
     for name in below(&compiled.reads, views, |view| !view.has_state()) {
         if views.get(name).is_some_and(|it| it.current.definition.options.retention.is_some()) {
             notices.push(format!(
-                "view \"{}\" reads \"{name}\" at read time, so it shows only the rows that \
-                 \"{name}\" retains, and loses those that its retention drops",
+                "view \"{}\" shows only the rows that \"{name}\" retains, and loses those \
+                 that its retention drops",
                 definition.name
             ));
         }

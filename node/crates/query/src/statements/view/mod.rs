@@ -12,6 +12,7 @@ pub(crate) mod erasure;
 mod fold_erasure;
 pub(crate) mod healing;
 pub mod history;
+mod layers;
 mod maintenance;
 mod measures;
 mod readers;
@@ -138,7 +139,7 @@ pub(crate) async fn create_view(
     definition.reads = compiled.reads.clone();
     definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
     definition.options.dataflow = compiled.dataflow.is_some();
-    definition.options.layered = compiled.dataflow.as_ref().is_some_and(|plan| plan.is_derived());
+    definition.options.layered = compiled.dataflow.as_ref().is_some_and(|plan| plan.is_layered());
     if !maintenance::scans_at_each_read(&definition, &compiled, &views) {
         let trial = maintenance::on_trial(&definition, &compiled);
         let read = context.query_companion(&trial, &catalog, &views).unwrap_or(trial);
@@ -172,6 +173,7 @@ pub(crate) async fn create_view(
                 &views,
             )?;
         }
+        dataflow_history::check_mirrors(context, &definition)?;
         let heir = replace_with_heir(context, &entry.current, &known, &definition, &compiled, loss);
         if let Some(notices) = Box::pin(heir).await? {
             done.notices.extend(notices);

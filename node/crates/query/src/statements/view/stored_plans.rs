@@ -98,7 +98,7 @@ async fn store(
         return Err(SqlError::unavailable(format!("this node has no state of view \"{name}\"")));
     }
 
-    let inputs = Inputs::of(&view.definition.reads, streams, views).version();
+    let inputs = Inputs::of_state(&view.definition, streams, views).version();
     let plan = StoredPlan { number: view.next_plan_number(), bytes };
     context.host.store_plan(StorePlan { view: view.id, inputs, plan }).await?;
     Ok(None)

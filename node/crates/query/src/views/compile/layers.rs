@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use alluvium_core::meta::layers::Layering;
 use alluvium_core::view::{Companion, View};
 use alluvium_dataflow::plan::Upstream;
 use alluvium_sql::error::SqlError;
@@ -15,7 +16,7 @@ use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
 use super::ranking::{Ranking, last_sort};
 use super::{Base, CompiledView, Planned, ReadPlan, ReferencedView, Task};
 use crate::views::dataflow::clock;
-use crate::views::dataflow::inline::ViewsRead;
+use crate::views::dataflow::inline::{MirroredView, ViewsRead};
 use crate::views::dataflow::stored::Planner;
 use crate::views::placeholder::{PlaceholderKind, replace_groups, stands_for, stored_scan};
 use crate::views::{explain, validation};
@@ -94,7 +95,7 @@ impl Base {
         if let Some(fold) = &of.compiled.maintained {
             query = replace_groups(query, &PlaceholderKind::Fold(Arc::new(fold.clone())), name)?;
         }
-        let query = self.over_inputs(query, task)?;
+        let query = self.over_inputs(query, Layering::Derived, task)?;
         validation::deterministic(&query, &definition.dialect)?;
         validation::ordered_limits(&query, false)?;
         validation::ordered_windows(&query, false)?;
@@ -141,6 +142,7 @@ impl Base {
     pub(super) fn over_inputs(
         &self,
         query: LogicalPlan,
+        layering: Layering,
         task: &Task<'_>,
     ) -> Result<LogicalPlan, SqlError> {
         let replaced = query.rewrite_all_up(|node| {
@@ -148,36 +150,70 @@ impl Base {
             let Some((PlaceholderKind::View(name), _)) = stands_for(scan) else {
                 return Ok(Transformed::no(node));
             };
-            let rows = LogicalPlanBuilder::from(self.rows_of(&name, task)?);
+            let rows = LogicalPlanBuilder::from(self.rows_of(&name, layering, task)?);
             Ok(Transformed::yes(rows.alias(scan.table_name.clone())?.build()?))
         })?;
         alluvium_sql::limits::check_plan(&replaced.data)?;
         Ok(replaced.data)
     }
 
-    fn rows_of(&self, name: &str, task: &Task<'_>) -> Result<LogicalPlan, SqlError> {
-        let (view, compiled) = self.below(name, task)?;
-        let task = &Task { catalog: task.below, depth: task.depth + 1, ..*task };
-        let is_stored = compiled.maintained.is_some()
-            || compiled.is_outdated
-            || view.definition.materialized && compiled.combines_at_read();
-        let mut source = ReferencedView { view, compiled };
-        if source.compiled.dataflow.is_none() && is_stored {
-            match self.cheap_companion_of(&source, task) {
-                Some(companion) => source = companion,
-                None if source.compiled.maintained.is_some() || source.compiled.is_outdated => {
-                    source = self.companion_of(&source, Companion::Rows, task)?;
-                }
-                None => {}
-            }
-        }
-
-        let ReferencedView { view, compiled } = source;
+    fn rows_of(
+        &self,
+        name: &str,
+        layering: Layering,
+        task: &Task<'_>,
+    ) -> Result<LogicalPlan, SqlError> {
+        let ReferencedView { view, compiled } = self.source_of(name, layering, task)?;
         let read = compiled.plan.logical().clone();
-        let Some(plan) = compiled.dataflow.clone() else { return self.over_inputs(read, task) };
+        let Some(plan) = compiled.dataflow.clone() else {
+            return self.over_inputs(read, layering, &task.one_deeper());
+        };
         if plan.shards().is_some() {
             return Err(SqlError::unsupported(format!("view \"{name}\" has shards")));
         }
         replace_groups(read, &PlaceholderKind::Input(Upstream { view, plan }), name)
+    }
+
+    /// Returns the dataflow that has the rows of a materialized view.
+    pub(super) fn mirrored(&self, name: &str, task: &Task<'_>) -> Result<MirroredView, SqlError> {
+        let ReferencedView { view, compiled } = self.source_of(name, Layering::Mirrored, task)?;
+        let plan = compiled.dataflow.clone();
+        let plan = plan.ok_or_else(|| SqlError::internal("a mirrored view stores no rows"))?;
+        Ok(MirroredView { source: Upstream { view, plan }, schema: Arc::clone(&compiled.schema) })
+    }
+
+    /// Returns a view, or the companion that a reader with this layering reads in its place.
+    fn source_of(
+        &self,
+        name: &str,
+        layering: Layering,
+        task: &Task<'_>,
+    ) -> Result<ReferencedView, SqlError> {
+        let (view, compiled) = self.below(name, task)?;
+        let is_materialized = view.definition.materialized;
+        let needs_companion = compiled.maintained.is_some() || compiled.is_outdated;
+        let is_stored = needs_companion || is_materialized && compiled.combines_at_read();
+        let source = ReferencedView { view, compiled };
+        let task = &task.one_deeper();
+        if source.compiled.dataflow.is_some() {
+            return Ok(source);
+        }
+
+        // A mirror has the rows as the view shows them, so that no replacement changes its plan.
+        if layering == Layering::Mirrored && is_materialized {
+            return self.companion_of(&source, Companion::Rows, task);
+        }
+        match is_stored.then(|| self.cheap_companion_of(&source, task)).flatten() {
+            Some(companion) => Ok(companion),
+            None if needs_companion => self.companion_of(&source, Companion::Rows, task),
+            None => Ok(source),
+        }
+    }
+}
+
+impl<'a> Task<'a> {
+    /// Returns the task for what a view below the definition reads.
+    fn one_deeper(&self) -> Task<'a> {
+        Task { catalog: self.below, depth: self.depth + 1, ..*self }
     }
 }

@@ -18,6 +18,7 @@ use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, lit};
 use super::bounds::Bounds;
 use super::canonical::Canonical;
 use super::horizon::Horizons;
+use super::inline::MirroredView;
 use super::parts::LoweredPart;
 use crate::views::expression_text::{Reference, expression_text};
 use crate::views::fold::maintained_part::{Physical, text};
@@ -44,6 +45,7 @@ pub(super) struct Builder<'a> {
     pub streams: Vec<Arc<Stream>>,
     pub scans: Vec<Scan>,
     pub layers: Layers,
+    pub mirrored: Vec<MirroredView>,
     /// The subplans that have a node. One that occurs twice, such as a CTE, is maintained once.
     pub lowered: HashMap<LogicalPlan, Edge>,
     /// What the fingerprint needs and the graph cannot tell: the expressions of the operators and
@@ -72,6 +74,7 @@ impl<'a> Builder<'a> {
             streams,
             scans,
             layers: Layers::default(),
+            mirrored: Vec::new(),
             lowered,
             description,
             has_shards,

@@ -1,9 +1,10 @@
-//! Replaces the views in a query by their queries, so that a dataflow reads nothing but streams.
+//! Replaces the plain views in a query, and the materialized ones that a dataflow contains, by
+//! their queries.
 //!
-//! All operators of the dataflow then advance in the same steps, and two views of one stream can be
-//! joined without ever disagreeing.
+//! A view that the dataflow mirrors stays as a scan. The scan names it by its number among those
+//! views, so that a stored plan outlasts its renaming and its replacement.
 //!
-//! A view with a horizon stays in the query as a scan, and is planned apart. Its events must expire
+//! A contained view with a horizon stays as a scan too, and is planned apart. Its events must expire
 //! and its rows become final by its own options, so the optimizer must not mix it with its reader.
 
 use std::collections::BTreeMap;
@@ -11,15 +12,23 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::view::View;
+use alluvium_dataflow::plan::Upstream;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::PlanTree;
+use alluvium_views::dataflow::nullable;
+use arrow::datatypes::SchemaRef;
 use datafusion::common::tree_node::Transformed;
-use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder};
+use datafusion::datasource::provider_as_source;
+use datafusion::error::Result as DataFusionResult;
+use datafusion::logical_expr::{LogicalPlan, LogicalPlanBuilder, TableScan};
 
-use crate::views::placeholder::{PlaceholderKind, stands_for};
+use crate::views::placeholder::{Placeholder, PlaceholderKind, stands_for};
 
 /// The maximum number of references to views, which multiply when views read views twice.
 const INLINED_MAX: usize = 256;
+
+/// Begins the names of mirrored views in stored plans. No other name has a NUL.
+const MIRROR_PREFIX: &str = "\0mirror ";
 
 /// A view that a query reads.
 pub(crate) struct Inlined {
@@ -27,6 +36,8 @@ pub(crate) struct Inlined {
     /// Its query, over placeholders.
     pub(crate) query: LogicalPlan,
     pub(crate) is_outdated: bool,
+    /// Set if the dataflow mirrors the view, and so does not need its query.
+    pub(crate) mirrored: Option<MirroredView>,
 }
 
 /// The views that a query reads, directly or through others.
@@ -36,6 +47,42 @@ pub(crate) struct ViewsRead {
     pub(crate) generations: Vec<ViewId>,
     /// The views whose scans remain, by name.
     pub(crate) with_horizon: BTreeMap<String, HorizonView>,
+    /// The mirrored views, in the order of their first references.
+    pub(crate) mirrored: Vec<MirroredView>,
+}
+
+/// A view whose changes a dataflow reads beside the events of a stream.
+#[derive(Clone)]
+pub(crate) struct MirroredView {
+    pub(crate) source: Upstream,
+    /// Its columns, as clients see them.
+    pub(crate) schema: SchemaRef,
+}
+
+impl ViewsRead {
+    /// Returns the generations or companions that are mirrored.
+    pub(crate) fn mirrored_ids(&self) -> Vec<ViewId> {
+        self.mirrored.iter().map(|view| view.source.view.id).collect()
+    }
+
+    /// Returns the scan that takes the place of one of a mirrored view.
+    fn mirror(&mut self, view: MirroredView, scan: &TableScan) -> DataFusionResult<LogicalPlan> {
+        let known = self.mirrored_ids().iter().position(|id| *id == view.source.view.id);
+        let number = known.unwrap_or(self.mirrored.len());
+        self.mirrored.extend(known.is_none().then_some(view));
+
+        // A replacement may have nulls in any column.
+        let kind = PlaceholderKind::View(format!("{MIRROR_PREFIX}{number}"));
+        let table = Placeholder::new(kind, nullable(scan.source.schema().fields()));
+        let source = provider_as_source(Arc::new(table));
+        LogicalPlanBuilder::scan(scan.table_name.clone(), source, None)?.build()
+    }
+}
+
+/// Returns the index in [`ViewsRead::mirrored`] of the view that a scan reads, if it has one.
+pub(super) fn mirror_number(scan: &TableScan) -> Option<usize> {
+    let (PlaceholderKind::View(name), _) = stands_for(scan)? else { return None };
+    name.strip_prefix(MIRROR_PREFIX)?.parse().ok()
 }
 
 /// A view with a horizon that a dataflow reads.
@@ -66,7 +113,10 @@ fn inline_into(
         let Some((PlaceholderKind::View(name), _)) = stands_for(scan) else {
             return Ok(Transformed::no(node));
         };
-        let Inlined { view, query, is_outdated } = find(&name)?;
+        let Inlined { view, query, is_outdated, mirrored } = find(&name)?;
+        if let Some(view) = mirrored {
+            return Ok(Transformed::yes(read.mirror(view, scan)?));
+        }
         if is_outdated {
             return Err(SqlError::unsupported(format!(
                 "view \"{name}\" keeps its old meaning, so a dataflow cannot compute it again: \

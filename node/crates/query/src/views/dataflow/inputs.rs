@@ -8,11 +8,13 @@ use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Fold, Operator, Output, nullable};
 use alluvium_views::fingerprint::list;
 use alluvium_views::plan::Maintained;
-use arrow::datatypes::FieldRef;
+use arrow::datatypes::{FieldRef, SchemaRef};
 use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr;
 
 use super::builder::{Builder, Edge, unstorable};
+use super::inline::MirroredView;
+use crate::output::plain_schema;
 
 impl Builder<'_> {
     /// Adds the changes of some columns of another view.
@@ -41,8 +43,46 @@ impl Builder<'_> {
         layers.below.extend(source.plan.layers.below.iter().chain([&source]).cloned());
         layers.below.sort_by_key(Upstream::lock_order);
         layers.below.dedup_by_key(|below| below.view.id);
-        layers.inputs.push(Input { node: edge.node as u16, source, columns, rows });
+        layers.inputs.push(Input {
+            node: edge.node as u16,
+            source,
+            columns,
+            rows,
+            is_mirrored: false,
+        });
         Ok(edge)
+    }
+
+    /// Adds the changes of some columns of a mirrored view, and their mirror.
+    pub fn mirror(
+        &mut self,
+        number: usize,
+        columns: Vec<usize>,
+        planned: &SchemaRef,
+    ) -> Result<Edge, SqlError> {
+        // The plan may be a stored one.
+        let shown = plain_schema(planned);
+        let has_columns = |view: &&MirroredView| {
+            columns.iter().zip(shown.fields()).all(|(column, field)| {
+                let present = view.schema.fields().get(*column);
+                present.is_some_and(|present| present.data_type() == field.data_type())
+            })
+        };
+        let Some(view) = self.mirrored.get(number).filter(has_columns) else {
+            return Err(SqlError::invalid("a view below it has other columns than in its plan"));
+        };
+        let source = view.source.clone();
+        let why = "they let this view keep its own history when that one is replaced or erased";
+        let note = Note::new(format!("rows of {}", source.view.definition.name), why);
+
+        let changes = self.input(source, columns, planned.fields())?;
+        if let Some(input) = self.layers.inputs.last_mut() {
+            input.is_mirrored = true;
+        }
+        self.description += &format!("mirror {number};");
+        let rows =
+            Output::of_mirror(self.nodes.len() as u16, &changes.schema).map_err(unstorable)?;
+        self.add(Operator::Mirror(Box::new(rows)), &[&changes], Arc::clone(&changes.schema), note)
     }
 
     /// Adds some columns of the groups of the view's own fold.

@@ -16,6 +16,7 @@ use datafusion::logical_expr::{
 };
 
 use super::builder::{Builder, EACH_ROW, Edge, column_of};
+use super::inline::mirror_number;
 use super::temporal::TemporalNode;
 use crate::views::evaluate_error;
 use crate::views::placeholder::{PlaceholderKind, stands_for, stream_of};
@@ -82,6 +83,9 @@ impl Builder<'_> {
     fn scan(&mut self, scan: &TableScan) -> Result<Edge, SqlError> {
         let all = || (0..scan.projected_schema.fields().len()).collect();
         let columns: Vec<usize> = scan.projection.clone().unwrap_or_else(all);
+        if let Some(number) = mirror_number(scan) {
+            return self.mirror(number, columns, scan.projected_schema.inner());
+        }
         match stands_for(scan).map(|(kind, _)| kind) {
             Some(PlaceholderKind::Input(source)) => {
                 return self.input(source, columns, scan.projected_schema.fields());

@@ -148,6 +148,7 @@ fn builder_for<'a>(
     let has_shards = options.sharding.is_some() && !has_horizon;
     let mut builder = Builder { has_shards, ..Builder::new(state) };
     builder.horizons.views.clone_from(&views.with_horizon);
+    builder.mirrored.clone_from(&views.mirrored);
     builder.bounds.delays = horizon::delays_of(options);
     builder
 }

@@ -1,4 +1,4 @@
-//! Random layers of views over folds, dataflows and a table. Each copy advances, crashes and is
+//! Random layers of views over folds, dataflows, streams and a table. Each copy advances, crashes and is
 //! trimmed by itself, and the lowest views are replaced. Every view must equal its query over the
 //! events, also when one statement reads it together with them.
 
@@ -10,7 +10,7 @@ use alluvium_query::testing::FoldSettings;
 use alluvium_views::dataflow::{Mutant, Operator};
 use futures::FutureExt;
 
-use super::{Case, SOURCES, never_retract, seeds};
+use super::{Case, MUTANT_CASES, SOURCES, never_retract, seeds};
 use crate::world::World;
 
 const CASES: u64 = 24;
@@ -48,7 +48,8 @@ impl Layers<'_> {
 
     async fn add(&mut self) {
         let view = self.queries.len();
-        let other = match self.case.rng.below(4) {
+        let other = match self.case.rng.below(5) {
+            1 | 2 => format!("(SELECT k, a, t FROM s{})", 1 + view % 2),
             0 => "(SELECT k, a, t FROM keyed)".to_owned(),
             _ => format!("@{}", self.case.rng.below(view as u64)),
         };
@@ -153,13 +154,14 @@ async fn layers_of_views_equal_their_queries() {
 }
 
 #[tokio::test]
-async fn a_faulty_input_or_fold_is_found() {
-    let mutants: [Mutant; 2] = [
+async fn a_faulty_mirror_input_or_fold_is_found() {
+    let mutants: [Mutant; 3] = [
+        |it, output| never_retract(matches!(it, Operator::Mirror(_)), output),
         |it, output| never_retract(matches!(it, Operator::Input), output),
         |it, output| never_retract(matches!(it, Operator::Fold(_)), output),
     ];
     'mutants: for (number, mutant) in mutants.into_iter().enumerate() {
-        for seed in 0..CASES {
+        for seed in 0..MUTANT_CASES {
             if AssertUnwindSafe(Box::pin(check(seed, Some(mutant)))).catch_unwind().await.is_err() {
                 continue 'mutants;
             }

@@ -94,7 +94,7 @@ async fn has_same_events(
     let pins = context.pin_sources(plan, &Freshness::Linearizable).await?;
     let is_origin =
         |(stream, partition, start)| start == offset_in(&history.origins, stream, partition);
-    Ok(holds.lost(view.id).is_none() && starts(&pins).all(is_origin))
+    Ok(holds.lost(view.id).is_none() && starts(&plan.scanned(&pins)).all(is_origin))
 }
 
 pub(crate) async fn audit_shards(

@@ -66,7 +66,7 @@ impl<'a> QueryAudit<'a> {
         }
         let (streams, views) = self.context.host.catalogs();
         let compiled = self.context.compiled_generation(self.view)?;
-        let reference = match compiled.plan.part().filter(|_| self.dataflow.is_derived()) {
+        let reference = match compiled.plan.part().filter(|_| self.dataflow.is_layered()) {
             Some(over_inputs) => Reference::new(over_inputs.clone())?,
             None => Reference::of(self.view, &self.context.compiler, &streams, &views)?,
         };

@@ -14,6 +14,7 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::{Aggregate, LogicalPlan, Projection};
 
 use super::{Extension, Replacement, Rewritten, aggregates_of, columns_of, left_join, named_like};
+use crate::views::dataflow::inline::mirror_number;
 use crate::views::dataflow::parts::{Part, Parts, Place, Reading, last_aggregate};
 use crate::views::dataflow::shards::Shard;
 use crate::views::dataflow::{builder_for, lowered, optimize};
@@ -196,7 +197,10 @@ fn reads_only(
 ) -> Result<bool, SqlError> {
     let mut passes = true;
     plan.visit_all(|node| {
-        if let LogicalPlan::TableScan(scan) = node {
+        // Like a table, a mirrored view has all its rows.
+        if let LogicalPlan::TableScan(scan) = node
+            && mirror_number(scan).is_none()
+        {
             let stream = stream_of(scan);
             passes &= stream.is_some_and(|it| it.definition.schema.is_table() || test(&it));
         }

@@ -58,7 +58,8 @@ impl Reference {
             let unknown = || SqlError::unknown_stream(name, std::iter::empty());
             let view = views.get(name).ok_or_else(unknown)?.current.clone();
             let below = compiler.compiled(&view, streams, views)?;
-            Ok(Inlined { view, query: below.plan.query().clone(), is_outdated: below.is_outdated })
+            let query = below.plan.query().clone();
+            Ok(Inlined { view, query, is_outdated: below.is_outdated, mirrored: None })
         })?;
         Reference::new(query)
     }

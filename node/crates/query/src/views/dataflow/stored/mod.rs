@@ -174,7 +174,8 @@ impl Planner<'_> {
             let view = Arc::clone(&below.ok_or(PlanError::Outdated)?.view);
             with_horizon.insert(name, HorizonView { view, query });
         }
-        let views = ViewsRead { generations: contents.inlined, with_horizon };
+        let mirrored = self.views.mirrored.clone();
+        let views = ViewsRead { generations: contents.inlined, with_horizon, mirrored };
         Ok(Optimized { query: contents.optimized, views, parts: contents.parts })
     }
 }

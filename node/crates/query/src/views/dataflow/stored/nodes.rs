@@ -300,7 +300,7 @@ impl Decoder<'_> {
         Ok(scan_of(table, table_name, projection, projected_schema))
     }
 
-    /// Reads the scan of a view with a horizon. Its columns cannot change within a generation.
+    /// Reads the scan of a part, of a mirrored view, or of a view with a horizon.
     fn view(&mut self) -> Result<LogicalPlan> {
         let name = self.text()?;
         let schema = Arc::clone(self.schema()?.inner());
