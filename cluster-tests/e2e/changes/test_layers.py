@@ -1,5 +1,6 @@
 """Views that build on the state of tables, dataflows and folds, crossed with changes of those."""
 
+import random
 import re
 import signal
 import tempfile
@@ -246,3 +247,41 @@ class Folds(Case):
                 FROM generate_series(1, {pages}) g (n)""")
             self.assert_rows("total", *self.sql("SELECT count(*) FROM hourly"))
         self.assert_rows("total", (5,))
+
+    def test_readers_follow_hopping_windows_and_sessions(self):
+        self.start()
+        self.sql("""CREATE STREAM hits (at TIMESTAMPTZ, page INT, visitor INT)
+            WITH (partitions = 2, event_time = 'at')""")
+        windows = {
+            "hops": "hop(at, INTERVAL '10 minutes', INTERVAL '25 minutes')",
+            "visits": "session(at, INTERVAL '7 minutes')",
+        }
+        folds = []
+        for name, window in windows.items():
+            query = f"""SELECT {window} AS start, page, count(*) AS n,
+                count(DISTINCT visitor) AS visitors FROM hits GROUP BY 1, 2"""
+            self.create(name, query)
+            self.create(f"recent_{name}", query, "WITH (retention = '1 hour')")
+            folds += [name, f"recent_{name}"]
+        rng = random.Random(53)
+
+        def visit(minute):
+            rows = [
+                f"('2026-01-01Z'::timestamptz + INTERVAL '{minute - rng.randrange(90)} minutes', "
+                f"{rng.choice([1, 2, 'NULL'])}, {rng.randrange(4)})"
+                for _ in range(8)
+            ]
+            self.sql(f"INSERT INTO hits VALUES {', '.join(rows)}")
+
+        # The readers start from a checkpoint of each fold.
+        visit(0)
+        self.node.kill(signal.SIGTERM)
+        self.node.start()
+        for fold in folds:
+            self.create(f"over_{fold}", f"SELECT * FROM {fold}", "WITH (dataflow = true)")
+            self.assertEqual(self.entries(f"over_{fold}", f"changes of {fold}"), 0)
+        for minute in [*range(0, 200, 10), 900, 910]:
+            visit(minute)
+            for fold in folds:
+                self.assert_rows(f"over_{fold}", *self.sql(f"TABLE {fold}"))
+        self.assertLess(len(self.sql("TABLE recent_visits")), len(self.sql("TABLE visits")) / 2)

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use alluvium_formats::zone::Zone;
 use alluvium_sql::error::SqlError;
-use alluvium_views::fold::WindowKind;
+use alluvium_views::fold::{WindowKind, pane_length};
 use arrow::datatypes::{DataType, IntervalMonthDayNanoType, IntervalUnit, TimeUnit};
 use datafusion::common::ScalarValue;
 use datafusion::error::{DataFusionError, Result};
@@ -205,7 +205,7 @@ pub fn find(
         WindowKind::Tumble { .. } | WindowKind::Zoned { .. } => expr.clone(),
         WindowKind::Hop { slide, size } => {
             let pane = ScalarValue::IntervalMonthDayNano(Some(
-                IntervalMonthDayNanoType::make_value(0, 0, gcd(slide, size) * 1_000),
+                IntervalMonthDayNanoType::make_value(0, 0, pane_length(slide, size) * 1_000),
             ));
             date_bin.call(vec![Expr::Literal(pane, None), args[0].clone()])
         }
@@ -261,17 +261,13 @@ fn hop(slide: &Expr, size: &Expr) -> Result<WindowKind, SqlError> {
              would be in none",
         ));
     }
-    if PANES_MAX < size / gcd(slide, size) {
+    if PANES_MAX < size / pane_length(slide, size) {
         return Err(SqlError::invalid(format!(
             "hop(time, slide, size) would split each window into more than {PANES_MAX} panes: \
              choose a longer slide"
         )));
     }
     Ok(WindowKind::Hop { slide, size })
-}
-
-fn gcd(a: i64, b: i64) -> i64 {
-    if b == 0 { a } else { gcd(b, a % b) }
 }
 
 fn not_event_time(function: &str, event_time: Option<&str>) -> SqlError {

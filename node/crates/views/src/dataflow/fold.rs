@@ -15,6 +15,7 @@
 //!
 //! A step merges the groups that its events have changed, and compares them with map 1. A *sweep*
 //! does that in slices: for all groups after a new seed, and for the oldest after retention.
+//! Sessions are not stored by age, so their retention sweeps all groups, as that of the fold does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -33,8 +34,7 @@ use super::links::{Links, Seed};
 use super::progress::Usage;
 use super::state::{ENTRY_OVERHEAD, Space, StorageError, Stored, Writes, after};
 use crate::fold::{
-    self, Checkpoint, Definition, KeyRange, Keys, Merge, StoredError, StoredGroups, ViewState,
-    WindowKind,
+    self, Checkpoint, Definition, KeyRange, Merge, StoredError, StoredGroups, ViewState, WindowKind,
 };
 
 const ROW: u8 = 0;
@@ -68,13 +68,6 @@ pub struct SeedChunk {
 struct Partition<'a>(&'a Space<'a>, u32);
 
 impl Fold {
-    /// Returns false for windows that a fold assembles when it is read.
-    #[must_use]
-    pub fn supports(definition: &Definition) -> bool {
-        let kind = definition.window.map(|window| window.kind);
-        !matches!(kind, Some(WindowKind::Hop { .. } | WindowKind::Session { .. }))
-    }
-
     /// Creates the operator, whose `output` has the columns of the groups.
     ///
     /// # Errors
@@ -85,6 +78,27 @@ impl Fold {
         output: &SchemaRef,
     ) -> Result<Fold, ArrowError> {
         Ok(Fold { definition, partitions, output: RowCodec::new(output, &[])? })
+    }
+
+    /// Returns true if each event makes the operator merge all sessions of the view.
+    #[must_use]
+    pub fn is_costly(&self) -> bool {
+        self.has_sessions() && self.definition.groups.len() == 1
+    }
+
+    fn has_sessions(&self) -> bool {
+        self.definition.window.is_some_and(|it| matches!(it.kind, WindowKind::Session { .. }))
+    }
+
+    /// Returns the number of panes in a hopping window, and otherwise 1.
+    #[must_use]
+    pub fn panes(&self) -> usize {
+        match self.definition.window.map(|window| window.kind) {
+            Some(WindowKind::Hop { slide, size }) => {
+                (size / fold::pane_length(slide, size)).unsigned_abs() as usize
+            }
+            Some(_) | None => 1,
+        }
     }
 
     /// See [`super::Graph::description`].
@@ -143,30 +157,46 @@ impl Fold {
         if links.seed == Seed::Copied {
             links.seed = Seed::Running;
         }
-        let mut keys = self.fold(events, &mut states, folded)?;
+        let cutoffs = |states: &[ViewState]| Vec::from_iter(states.iter().map(ViewState::cutoff));
+        let former_cutoffs = cutoffs(&states);
+        let mut changed = self.fold(events, &mut states, folded)?;
         if self.definition.groups.is_empty() {
-            keys.insert(Vec::new());
+            changed.insert(Vec::new());
         }
-        let mut probe = None;
+        let mut oldest = Vec::new();
         match sweep.clone().as_deref() {
             Some([kind, from @ ..]) if events.num_rows() == 0 => {
-                let (slice, next) = self.slice(from, folded, passed, context.slice_bytes())?;
-                probe = slice.last().cloned().filter(|_| *kind == DROPPED_GROUPS);
-                keys.extend(slice);
+                let bytes_max = context.slice_bytes() / self.panes();
+                let (slice, next) = self.slice(from, folded, passed, bytes_max)?;
+                if *kind == DROPPED_GROUPS {
+                    oldest = slice;
+                } else {
+                    changed.extend(slice);
+                }
                 sweep = next.map(|next| [&[*kind], &next[..]].concat());
+            }
+            None if self.has_sessions() => {
+                sweep = (cutoffs(&states) != former_cutoffs).then(|| vec![ALL_GROUPS]);
             }
             None if self.definition.options.retention.is_some() => {
                 // A key begins with its window, and a null window sorts first and is never dropped.
-                probe = first_keys(passed, &[], &[1], 0)?.0.pop();
-                keys.extend(probe.clone());
-                sweep = probe.as_ref().map(|key| [&[DROPPED_GROUPS], &key[..]].concat());
+                oldest = first_keys(passed, &[], &[1], 0)?.0;
+                sweep = oldest.last().map(|key| [&[DROPPED_GROUPS], &key[..]].concat());
             }
             Some(_) | None => {}
         }
+        let bytes: usize = changed.iter().map(|key| ENTRY_OVERHEAD + key.len()).sum();
+        context.spend(bytes.saturating_mul(self.panes() - 1))?;
+        let probe = oldest.last().cloned();
+        let mut keys = states[0].affected_by(changed)?;
+        keys.extend(oldest);
 
         // Merge them. Retention drops the oldest first, so its sweep ends at a group that remains.
-        let keys = Vec::from_iter(keys);
+        let mut keys = Vec::from_iter(keys);
         let merged = self.merge(&keys, &states, folded)?;
+        if self.has_sessions() {
+            keys = sessions_below(&keys, &merged, passed)?;
+        }
         if probe.is_some_and(|key| merged.contains_key(&key)) {
             sweep = None;
         }
@@ -214,8 +244,14 @@ impl Fold {
             }
             let checkpoint = state.checkpoint(&Partition(folded, partition))?;
             keys.extend(checkpoint.puts.iter().map(|(key, _)| key.clone()));
+            let row = checkpoint.row.clone();
             store(checkpoint, partition, folded)?;
             state.stored();
+
+            // Sessions are read by ranges, each of which would search all groups in memory.
+            if self.has_sessions() {
+                *state = self.open(Some(&row))?;
+            }
         }
         Ok(keys)
     }
@@ -240,7 +276,7 @@ impl Fold {
         Ok((keys, end))
     }
 
-    /// Returns the encoded row of each of these groups that exists.
+    /// Returns the encoded rows that have these [names](ViewState::affected_by), by their keys.
     fn merge(
         &self,
         keys: &[Vec<u8>],
@@ -248,9 +284,8 @@ impl Fold {
         folded: &Space<'_>,
     ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StepError> {
         let mut merge = Merge::new(Arc::clone(&self.definition)).map_err(fold::FoldError::from)?;
-        let wanted = Keys::These(keys.to_vec());
         for (partition, state) in (0..).zip(states) {
-            state.read(&wanted, &Partition(folded, partition), &mut merge)?;
+            state.read_affected(keys, &Partition(folded, partition), &mut merge)?;
         }
         let mut merged = BTreeMap::new();
         for groups in merge.finish()? {
@@ -286,6 +321,22 @@ impl Fold {
         }
         Ok(Changes { rows: self.output.decode(rows)?, weights })
     }
+}
+
+/// Returns the keys of the `merged` sessions, and of the earlier ones with these prefixes.
+fn sessions_below(
+    prefixes: &[Vec<u8>],
+    merged: &BTreeMap<Vec<u8>, Vec<u8>>,
+    passed: &Space<'_>,
+) -> Result<Vec<Vec<u8>>, StorageError> {
+    let mut keys = BTreeSet::from_iter(merged.keys().cloned());
+    for prefix in prefixes {
+        passed.scan(prefix, &mut |key, _| {
+            keys.insert(key.to_vec());
+            ControlFlow::Continue(())
+        })?;
+    }
+    Ok(keys.into_iter().collect())
 }
 
 /// Some keys, and the next one if there are more.

@@ -1,6 +1,8 @@
 //! Assembles windows at read time: hopping windows from their panes, and sessions from the adjacent
 //! sessions of several partitions.
 
+use std::collections::BTreeSet;
+
 use super::definition::WindowKind;
 use super::error::FoldError;
 use super::layout::{Layout, WindowLayout};
@@ -30,6 +32,52 @@ impl Panes<'_> {
         let starts = std::iter::successors(Some(last), move |start| start.checked_sub(slide));
         starts.take_while(move |start| pane < start.saturating_add(size))
     }
+
+    /// Splits a key into its start and its other columns, unless the start is null.
+    fn split<'k>(&self, key: &'k [u8]) -> Option<(i64, &'k [u8])> {
+        let start = self.window.start_in(key)?;
+        Some((start, &key[self.window.key_of_start(start).len()..]))
+    }
+
+    fn key(&self, start: i64, rest: &[u8]) -> Vec<u8> {
+        [&self.window.key_of_start(start), rest].concat()
+    }
+
+    /// Returns the keys of the windows that contain a pane.
+    pub fn windows_with(&self, key: Vec<u8>) -> Vec<Vec<u8>> {
+        let Some((pane, rest)) = self.split(&key) else { return vec![key] };
+        self.windows(pane).map(|start| self.key(start, rest)).collect()
+    }
+
+    /// Returns the keys of all panes that some windows can have, each once.
+    pub fn within(&self, windows: &[Vec<u8>]) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        let mut starts = BTreeSet::new();
+        for key in windows {
+            match self.split(key) {
+                Some((start, rest)) => starts.extend([(rest, start)]),
+                None => keys.push(key.clone()),
+            }
+        }
+
+        // The windows of a group ascend, so each adds the panes after the end of the one before.
+        let length = pane_length(self.slide, self.size).unsigned_abs() as usize;
+        let mut previous: Option<(&[u8], i64)> = None;
+        for (rest, start) in starts {
+            let covered = previous.filter(|(group, _)| *group == rest);
+            let first = covered.map_or(start, |(_, end)| end.max(start));
+            let end = start.saturating_add(self.size);
+            keys.extend((first..end).step_by(length).map(|pane| self.key(pane, rest)));
+            previous = Some((rest, end));
+        }
+        keys
+    }
+}
+
+/// Returns the greatest common divisor of the slide and the size of hopping windows.
+#[must_use]
+pub fn pane_length(slide: i64, size: i64) -> i64 {
+    if size == 0 { slide } else { pane_length(size, slide % size) }
 }
 
 /// Returns a key range that covers the panes of all windows in `range`, and possibly more.
@@ -82,17 +130,15 @@ pub(super) fn windows(
         groups.slots().into_iter().map(|slot| (groups.key(slot), slot)).collect();
     slots.sort_unstable();
     for (key, number) in slots {
-        let Some(pane) = panes.window.start_in(&key) else {
+        let Some((pane, rest)) = panes.split(&key) else {
             if wanted.contains(&key) {
                 let slot = whole.slot(&key);
                 whole.merge(&[slot], &groups.states, &[number])?;
             }
             continue;
         };
-        let rest = &key[panes.window.key_of_start(pane).len()..];
         for start in panes.windows(pane) {
-            let mut window = panes.window.key_of_start(start);
-            window.extend_from_slice(rest);
+            let window = panes.key(start, rest);
             if wanted.contains(&window) {
                 let slot = whole.slot(&window);
                 whole.merge(&[slot], &groups.states, &[number])?;

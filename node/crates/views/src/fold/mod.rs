@@ -14,6 +14,7 @@
 //!   checkpoint boundaries.
 //! - Every event is counted exactly once, as folded, filtered, expired or quarantined.
 
+mod affected;
 mod ahead;
 mod apply;
 mod assemble;
@@ -43,6 +44,7 @@ pub(crate) mod watermark;
 #[cfg(test)]
 mod tests;
 
+pub use assemble::pane_length;
 pub use concatenation::{Embedding, Operand};
 pub use definition::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,

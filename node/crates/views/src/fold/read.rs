@@ -144,7 +144,7 @@ impl ViewState {
         Ok(Changes { next: Offset(next), removed, removed_from: Offset(removed_from) })
     }
 
-    pub(super) fn cutoff(&self) -> Option<i64> {
+    pub(crate) fn cutoff(&self) -> Option<i64> {
         self.layout.window.as_ref()?.cutoff(self.row.newest)
     }
 
@@ -199,7 +199,7 @@ impl ViewState {
         if header.spilled { self.read_spilled(key, source.stored, into) } else { Ok(()) }
     }
 
-    fn read_keys(
+    pub(super) fn read_keys(
         &self,
         keys: &[&[u8]],
         source: Source<'_>,

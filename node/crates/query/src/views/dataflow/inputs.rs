@@ -16,6 +16,10 @@ use super::builder::{Builder, Edge, unstorable};
 use super::inline::MirroredView;
 use crate::output::plain_schema;
 
+/// The work of a fold's operator grows with the square of the panes in a hopping window. Beyond
+/// this many, it is cheaper to add each event to each of its windows.
+const PANES_MAX: usize = 64;
+
 impl Builder<'_> {
     /// Adds the changes of some columns of another view.
     pub fn input(
@@ -107,12 +111,6 @@ impl Builder<'_> {
 
     fn fold(&mut self, fold: &Maintained) -> Result<Edge, SqlError> {
         let Maintained { stream, definition, .. } = fold;
-        if !Fold::supports(definition) {
-            return Err(SqlError::unsupported(
-                "hopping windows and sessions are assembled when their view is read; create that \
-                 view WITH (dataflow = true)",
-            ));
-        }
         // The partition and the offset precede the append time, which is the last column.
         let all = scan_schema(&stream.definition.schema);
         let read = definition.input.fields().iter().map(|field| all.index_of(field.name()));
@@ -123,9 +121,19 @@ impl Builder<'_> {
 
         let schema = nullable(definition.group_schema().fields());
         let operator = Fold::new(Arc::clone(definition), stream.definition.partitions, &schema);
-        let operator = Operator::Fold(Box::new(operator.map_err(unstorable)?));
-        let why = "they start from the view's own groups, and so have its history";
-        let groups = self.add(operator, &[&events], schema, Note::new("Groups", why))?;
+        let operator = operator.map_err(unstorable)?;
+        if PANES_MAX < operator.panes() {
+            return Err(SqlError::unsupported(format!(
+                "hopping windows of more than {PANES_MAX} slides are assembled when their view is \
+                 read; create that view WITH (dataflow = true)"
+            )));
+        }
+        let note = if operator.is_costly() {
+            Note::costly("Groups", "without another key, each event reads all sessions")
+        } else {
+            Note::new("Groups", "they start from the view's own groups, and so have its history")
+        };
+        let groups = self.add(Operator::Fold(Box::new(operator)), &[&events], schema, note)?;
         self.layers.fold = Some((groups.node as u16, stream.id));
         Ok(groups)
     }
