@@ -1,6 +1,6 @@
 //! Replays stored logs offline, to find what a data directory still holds after a loss.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use alluvium_core::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
@@ -8,9 +8,11 @@ use alluvium_core::meta::Meta;
 use alluvium_core::partition::Partition;
 use alluvium_core::replica::{EntryKind, LogEntry, Machine, Restored};
 use alluvium_core::view::{Companion, View};
+use alluvium_dataflow::recovery::set_back;
+use alluvium_dataflow::request::Frontiers;
 use alluvium_runtime::view::StoredPart;
-use alluvium_service::view::dataflow_store::stored_progress;
-use alluvium_store::{Store, StoreError, StoredGroup, ViewCheckpoint, ViewPartitionId};
+use alluvium_service::view::dataflow_store::{place_of, state_at, stored_progress};
+use alluvium_store::{Store, StoredGroup, ViewPartitionId};
 
 /// Stored state that includes events which the log no longer has. New events would take the
 /// offsets of the lost ones, so it cannot go on as it is.
@@ -34,9 +36,19 @@ pub enum StateAhead {
     History {
         /// What the report calls it.
         label: String,
-        /// Its copies that are ahead, each with a progress that ends where the logs do.
-        copies: Vec<(ViewPartitionId, Vec<u8>)>,
+        /// Its copies that are ahead.
+        copies: Vec<CopyAhead>,
     },
+}
+
+/// A copy of a dataflow that is ahead of its logs.
+#[derive(Debug)]
+pub struct CopyAhead {
+    place: ViewPartitionId,
+    /// Its frontiers, which are cut to the ends of the logs if it keeps its state.
+    frontiers: Frontiers,
+    /// The tables of which it is ahead.
+    tables: BTreeSet<StreamId>,
 }
 
 /// Loads a group and applies its whole log, whether or not the entries are known to be committed.
@@ -49,27 +61,32 @@ pub fn replay<M: Machine + Default>(
     Ok((stored, machine))
 }
 
-/// Returns the state that is ahead of its logs.
+/// Returns the state that is ahead of its logs, in the order in which to repair it.
 pub fn state_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<StateAhead>> {
     let mut ahead = folds_ahead(store, catalog)?;
     ahead.extend(dataflows_ahead(store, catalog)?);
+    // A history takes rows from the copies of its tables, before those are discarded.
+    ahead.sort_by_key(|state| !matches!(state, StateAhead::History { .. }));
     Ok(ahead)
 }
 
 impl StateAhead {
     /// Durably discards the state, so that it is built again from the logs. The state of a history
     /// stays, and goes on at their ends.
-    pub fn repair(&self, store: &Store) -> Result<(), StoreError> {
+    pub fn repair(&self, store: &Store) -> anyhow::Result<()> {
         match self {
-            StateAhead::Fold { place, .. } => store.views().mark_lost(*place),
-            StateAhead::Dataflow { id, .. } => store.views().remove(*id),
+            StateAhead::Fold { place, .. } => store.views().mark_lost(*place)?,
+            StateAhead::Dataflow { id, .. } => store.views().remove(*id)?,
             StateAhead::History { copies, .. } => {
-                for (place, row) in copies {
-                    store.views().write(*place, ViewCheckpoint { row, ..Default::default() })?;
+                let copy_of = |table| state_at(store, place_of(ViewId::of_table(table), 0, false));
+                for CopyAhead { place, frontiers, tables } in copies {
+                    let tables = Vec::from_iter(tables.iter().map(|id| (*id, copy_of(*id))));
+                    set_back(&*state_at(store, *place), frontiers, &tables)?;
                 }
-                store.views().flush()
+                store.views().flush()?;
             }
         }
+        Ok(())
     }
 }
 
@@ -126,7 +143,7 @@ fn dataflows_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<StateAhe
         }
     }
     let mut ends = AgreedEnds { store, catalog, held: store.groups()?, known: BTreeMap::new() };
-    let mut ahead: BTreeMap<ViewId, Vec<ViewPartitionId>> = BTreeMap::new();
+    let mut ahead: BTreeMap<ViewId, Vec<CopyAhead>> = BTreeMap::new();
     for place in store.views().partitions()? {
         if !labels.contains_key(&place.view) {
             continue;
@@ -135,39 +152,43 @@ fn dataflows_ahead(store: &Store, catalog: &Meta) -> anyhow::Result<Vec<StateAhe
 
         // A copy that loads a table's snapshot has read beyond its frontier.
         let mut positions = Vec::from_iter(progress.loading);
-        for (stream, frontier) in progress.frontiers {
+        for (stream, frontier) in progress.frontiers.clone() {
             positions.extend(frontier.0.into_iter().map(|(number, next)| ((stream, number), next)));
         }
-        if positions.into_iter().any(|((stream, number), next)| ends.of(stream, number) < next) {
-            ahead.entry(place.view).or_default().push(place);
+        positions.retain(|&((stream, number), next)| ends.of(stream, number) < next);
+        if !positions.is_empty() {
+            let streams = positions.into_iter().map(|((stream, _), _)| stream);
+            let tables = streams.filter(|id| labels.contains_key(&ViewId::of_table(*id))).collect();
+            let copy = CopyAhead { place, frontiers: progress.frontiers, tables };
+            ahead.entry(place.view).or_default().push(copy);
         }
     }
 
     let mut states = Vec::new();
     for (id, label) in labels {
-        let Some(places) = ahead.get(&id) else { continue };
+        let Some(mut copies) = ahead.remove(&id) else { continue };
         if catalog.holds().lost(id).is_none() {
             states.push(StateAhead::Dataflow { label, id });
             continue;
         }
-        let cut = |place: &ViewPartitionId| Some((*place, cut_progress(store, catalog, *place)?));
-        states.push(StateAhead::History { label, copies: places.iter().filter_map(cut).collect() });
+        for copy in &mut copies {
+            cut(store, catalog, &mut copy.frontiers);
+        }
+        states.push(StateAhead::History { label, copies });
     }
     Ok(states)
 }
 
-/// Returns the stored progress of a copy, with no offset beyond the end of a log.
-fn cut_progress(store: &Store, catalog: &Meta, place: ViewPartitionId) -> Option<Vec<u8>> {
-    let mut progress = stored_progress(store, place)?;
+/// Leaves no offset beyond the end of its log.
+fn cut(store: &Store, catalog: &Meta, frontiers: &mut Frontiers) {
     for stream in catalog.stored_streams() {
-        let Some(frontier) = progress.frontiers.get_mut(&stream.id) else { continue };
+        let Some(frontier) = frontiers.get_mut(&stream.id) else { continue };
         for (partition, group) in stream.partitions() {
             let replayed = replay::<Partition>(store, group);
             let end = replayed.map_or(Offset::ZERO, |(_, partition)| partition.end());
             frontier.0.entry(partition).and_modify(|next| *next = end.min(*next));
         }
     }
-    Some(progress.encode())
 }
 
 /// For each partition, the offset before which this log has the same events as any other had.

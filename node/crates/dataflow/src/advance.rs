@@ -97,7 +97,7 @@ impl Stepper<'_> {
         }
         state = if self.has_history(state.progress.as_ref(), &pins).await? {
             let state = self.continue_history(state, &pins).await?;
-            Box::pin(self.stop_borrowing(state, &pins)).await?
+            Box::pin(self.finish_recovery(state, &pins)).await?
         } else {
             self.discard_if_unusable(state, &pins).await?
         };

@@ -4,8 +4,8 @@
 //! rows that events replace from the table's copy, and deletes its own. If that copy cannot supply
 //! them, the view replays the table's log to store them again. Neither changes its result.
 //!
-//! A view with a history does not borrow. Its state must stay whole even if a recovery takes events
-//! from the table.
+//! It also stores them while an erasure or an heir reads them, and for good after a
+//! [recovery](crate::recovery) that has taken events from the table.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,27 +46,28 @@ impl Stepper<'_> {
             if unread.iter().all(|pin| pin.end <= pin.start) {
                 continue;
             }
-            match self.lender(&to, &unread, pins).await? {
+            // A view loads a snapshot only into its own rows, so that the log can always tell them.
+            let mut starts = unread.iter().zip(&pins[&to.table.id].1);
+            let must_load = starts.any(|(unread, whole)| unread.start < whole.start);
+            let lender = if must_load { None } else { self.lender(&to, &unread, pins).await? };
+            match lender {
                 Some(lender) => lenders.push(lender),
                 None if state.is_fork() => return Err(changed(self.view)),
-                None => state = self.store_again(state, &to, &unread, pins).await?,
+                None => state = self.store_again(state, &to, pins).await?,
             }
         }
         Ok((state, lenders))
     }
 
-    /// Makes an open state store the rows of all its tables.
+    /// Makes an open state store the rows of all its tables, until it is next maintained.
     pub(crate) async fn stop_borrowing(
         &self,
         mut state: WriteGuard,
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
         for to in Vec::from_iter(self.plan.table_nodes()) {
-            if let Some(unread) = unread_by(&to, &state, pins) {
-                state = self.store_again(state, &to, &unread, pins).await?;
-            }
+            state = self.store_again(state, &to, pins).await?;
         }
-        state.status().tables.clear();
         Ok(state)
     }
 
@@ -100,14 +101,14 @@ impl Stepper<'_> {
         Ok(clear_count.map(|clear_count| Lender { to: to.clone(), plan, copy, clear_count }))
     }
 
-    /// Stores the rows that a table had before the events that are `unread`, and stops borrowing.
-    async fn store_again(
+    /// Stores the rows that a table had at the frontier of a node, if that borrows them.
+    pub(crate) async fn store_again(
         &self,
         mut state: WriteGuard,
         to: &TableNode,
-        unread: &[PartitionPin],
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
+        let Some(unread) = unread_by(to, &state, pins) else { return Ok(state) };
         let TableNode { node, scan, ref table } = *to;
         state = blocking(move || state.delete_entries(node, usize::MAX).map(|()| state)).await??;
         let (stream, whole) = &pins[&table.id];
@@ -116,7 +117,9 @@ impl Stepper<'_> {
         loop {
             // The events of a snapshot can lie among the unread ones.
             let mut read = whole.clone();
-            for (pin, unread) in read.iter_mut().zip(unread) {
+            for (pin, unread) in read.iter_mut().zip(&unread) {
+                // The view has had nothing of a partition whose snapshot it has yet to load.
+                pin.start = pin.start.min(unread.start);
                 let needs_snapshot = position.next(table.id, pin.partition) < pin.start
                     || position.loading.contains_key(&(table.id, pin.partition));
                 if !needs_snapshot {
@@ -160,15 +163,15 @@ impl Stepper<'_> {
         &self,
         mut state: WriteGuard,
     ) -> Result<WriteGuard, SqlError> {
-        if self.plan.is_table
-            || self.host.cluster_version() < SHARED_STATE
-            || self.history()?.is_some()
-        {
+        if self.plan.is_table || self.host.cluster_version() < SHARED_STATE {
             return Ok(state);
         }
         for TableNode { node, table, .. } in Vec::from_iter(self.plan.table_nodes()) {
-            state.status().tables.insert(node, table.id);
             let progress = state.progress.as_ref().ok_or_else(|| changed(self.view))?;
+            if progress.diverged.contains_key(&table.id) {
+                continue;
+            }
+            state.status().tables.insert(node, table.id);
             let has_rows = progress.usage[usize::from(node)].entries != 0;
             if !progress.links.borrowing.contains(&node) {
                 let Some(from) = self.ask_to_lend(&table).await? else { continue };
@@ -213,12 +216,12 @@ fn unread_by(to: &TableNode, state: &WriteGuard, pins: &Pins) -> Option<Vec<Part
     let progress = state.progress.as_ref().filter(|it| it.links.borrowing.contains(&to.node))?;
     let mut unread = pins[&to.table.id].1.clone();
     for pin in &mut unread {
-        pin.start = pin.start.max(progress.next(to.table.id, pin.partition));
+        pin.start = progress.next(to.table.id, pin.partition);
     }
     Some(unread)
 }
 
-async fn set_borrowing(
+pub(crate) async fn set_borrowing(
     mut state: WriteGuard,
     node: u16,
     borrows: bool,

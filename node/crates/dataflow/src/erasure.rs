@@ -128,6 +128,9 @@ impl Stepper<'_> {
         if self.is_positional(&eraser, erasure) && !state.is_fork() {
             state = self.await_turn(state, erasure, pins).await?;
         }
+        if eraser.reads_tables(&self.plan.graph) {
+            state = Box::pin(self.stop_borrowing(state, pins)).await?;
+        }
         state = self.remove_rows(state, &eraser).await?;
         state = self.restore_events(state, &eraser, erasure, pins).await?;
         state = self.remove_rows(state, &Arc::new(eraser.cleanup())).await?;

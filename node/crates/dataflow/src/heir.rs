@@ -118,6 +118,7 @@ impl Stepper<'_> {
         let locked = maintainer.lock(view, &plan).await?;
         let state = maintainer.advance_beyond(view, &plan, locked, &acknowledged).await?;
         let state = self.drain(state).await?;
+        let state = Box::pin(maintainer.stepper(view, &plan)?.stop_borrowing(state, &pins)).await?;
         let progress = state.progress.clone().ok_or_else(|| changed(view))?;
         let store = state.store.snapshot();
         drop(state);

@@ -30,7 +30,7 @@
 //! 7. Copies share their state. [`layers`] advances a view with the views below it, and `inputs`
 //!    (with `input_reads`) passes their changes up. `seeding` starts a copy from a fold,
 //!    `borrowing` (with `lender`) spares a view the rows of its tables, and `trimming` deletes what
-//!    all readers have had.
+//!    all readers have had. [`recovery`] gives a view the rows that its table has lost.
 //!
 //! # Invariants
 //!
@@ -72,6 +72,7 @@ pub mod plan;
 pub mod ranges;
 pub mod rates;
 pub mod reading;
+pub mod recovery;
 pub mod relay;
 pub mod remote;
 mod remote_entries;

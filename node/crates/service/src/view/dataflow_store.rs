@@ -38,10 +38,15 @@ pub fn stored_progress(store: &Store, place: ViewPartitionId) -> Option<Progress
     Progress::decode(&store.views().row(place).ok()??).ok()
 }
 
+/// Opens the copy that is stored at `place`.
+#[must_use]
+pub fn state_at(store: &Store, place: ViewPartitionId) -> Arc<dyn StateStore> {
+    Arc::new(DataflowStore { states: store.views(), place, is_damaged: Arc::default() })
+}
+
 impl StateStores for DataflowStores {
     fn open(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<dyn StateStore> {
-        let place = place_of(view, shard, scratch);
-        Arc::new(DataflowStore { states: self.0.views(), place, is_damaged: Arc::default() })
+        state_at(&self.0, place_of(view, shard, scratch))
     }
 }
 

@@ -3,8 +3,9 @@
 use super::changes::Changes;
 use super::context::{Context, Limits, StepError};
 use super::deferred::Deferred;
-use super::erasure::{Entry, counted, decode};
+use super::erasure::{Entry, Eraser, counted, decode};
 use super::erasure_keys::retracted;
+use super::erasure_plan::Task;
 use super::graph::{Graph, NodeId, Operator};
 use super::join::{Position, UnpairedRows};
 use super::state::{Copies, Space, Stored};
@@ -114,5 +115,16 @@ impl Route {
             };
         }
         Ok(rows)
+    }
+}
+
+impl Eraser {
+    /// Returns true if the erasure reads the rows that the graph stores of some table.
+    #[must_use]
+    pub fn reads_tables(&self, graph: &Graph) -> bool {
+        self.plan.tasks.iter().any(|task| {
+            let (Task::Rebuild(route) | Task::Restore(route)) = task else { return false };
+            matches!(graph.nodes[route.origin].operator, Operator::Upsert(_))
+        })
     }
 }

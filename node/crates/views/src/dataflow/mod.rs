@@ -37,7 +37,7 @@
 //!    its other modules, `purge` and `encoded_length`.
 //! 9. `succession` derives the state of a graph from one with which it shares its first nodes.
 //! 10. `links` ties a copy to others: a view supplies its changes in a `journal`, and a table its
-//!     `replaced` rows. `fold` passes on the groups of a fold.
+//!     `replaced` rows, or its `rescued` ones after a recovery. `fold` passes on the groups of a fold.
 
 mod added_columns;
 mod band;
@@ -88,6 +88,7 @@ mod purge;
 mod reach;
 mod replaced;
 mod reranking;
+mod rescued;
 mod result_log;
 mod running;
 mod schedule;
@@ -133,6 +134,7 @@ pub use self::output::{KeyRange, Output, quarantine};
 pub use self::progress::{Progress, Usage};
 pub use self::reach::{Extent, Reach};
 pub use self::replaced::{Replaced, delete_entries, trim_replaced};
+pub use self::rescued::{Rescued, Slices};
 pub use self::result_log::ResultLog;
 pub use self::running::{RunningTotal, RunningTotals};
 pub use self::state::{Scan, StorageError, Stored, Visit, Writes};

@@ -13,6 +13,8 @@
 //! | from version 5: erased u64
 //! | from version 6: links
 //! | in version 7: result log: start u64 | end u64 | closed flag
+//! | in version 8: has result log flag | result log, if so
+//!                 | diverged: list of (table u64 | list of (partition u32 | next offset u64))
 //! ```
 //!
 //! Version 2 is written whenever it suffices, so that the release which knows no other can go on
@@ -31,7 +33,7 @@ use super::result_log::ResultLog;
 use super::succession::Inherited;
 use super::watermark::Marks;
 
-const VERSION: u8 = 7;
+const VERSION: u8 = 8;
 
 /// The state of a dataflow besides that of its operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,6 +71,9 @@ pub struct Progress {
     pub links: Links,
     /// The log of an append-only result, once that is large.
     pub result_log: Option<ResultLog>,
+    /// The tables from which a recovery may have taken events that the state includes. Each has
+    /// the frontier from before, which is emptied once the state has its own rows of that table.
+    pub diverged: BTreeMap<StreamId, Frontier>,
     /// Set until the new sources of an heir have caught up with the kept ones. It is not stored.
     pub inherited: Option<Inherited>,
 }
@@ -112,25 +117,18 @@ impl Progress {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        let has_log = self.result_log.is_some();
+        let has_diverged = !self.diverged.is_empty();
+        let has_log = has_diverged || self.result_log.is_some();
         let has_links = has_log || self.links != Links::default();
         let has_erased = has_links || self.erased != 0;
         let has_marks = has_erased || self.marks != Marks::default();
         let needs_version_3 = has_marks || !self.deferred.is_empty() || self.time.is_some();
-        let additions = [needs_version_3, has_marks, has_erased, has_links, has_log];
+        let additions = [needs_version_3, has_marks, has_erased, has_links, has_log, has_diverged];
         writer.u8(2 + additions.map(u8::from).iter().sum::<u8>());
         writer.u64(self.fingerprint);
         writer.i64(self.rows);
         writer.i64(self.quarantined);
-        writer.count(self.frontiers.len());
-        for (stream, frontier) in &self.frontiers {
-            writer.u64(stream.0);
-            writer.count(frontier.0.len());
-            for (partition, next) in &frontier.0 {
-                writer.u32(partition.0);
-                writer.u64(next.0);
-            }
-        }
+        encode_frontiers(&mut writer, &self.frontiers);
         writer.count(self.usage.len());
         for usage in &self.usage {
             writer.u64(usage.entries);
@@ -164,8 +162,14 @@ impl Progress {
         if has_links {
             self.links.encode(&mut writer);
         }
+        if has_diverged {
+            writer.flag(self.result_log.is_some());
+        }
         if let Some(log) = self.result_log {
             log.encode(&mut writer);
+        }
+        if has_diverged {
+            encode_frontiers(&mut writer, &self.diverged);
         }
         writer.finish().into()
     }
@@ -181,12 +185,7 @@ impl Progress {
         let rows = reader.i64()?;
         let quarantined = reader.i64()?;
         let mut progress = Progress { fingerprint, rows, quarantined, ..Progress::default() };
-        for _ in 0..reader.count(12)? {
-            let frontier = progress.frontiers.entry(StreamId(reader.u64()?)).or_default();
-            for _ in 0..reader.count(12)? {
-                frontier.0.insert(PartitionNumber(reader.u32()?), Offset(reader.u64()?));
-            }
-        }
+        progress.frontiers = decode_frontiers(&mut reader)?;
         for _ in 0..reader.count(16)? {
             progress.usage.push(Usage { entries: reader.u64()?, bytes: reader.u64()? });
         }
@@ -218,11 +217,37 @@ impl Progress {
         if 6 <= version {
             progress.links = Links::decode(&mut reader)?;
         }
-        if 7 <= version {
+        if version == 7 || 8 <= version && reader.flag()? {
             progress.result_log = Some(ResultLog::decode(&mut reader)?);
+        }
+        if 8 <= version {
+            progress.diverged = decode_frontiers(&mut reader)?;
         }
         reader.end().map(|()| progress)
     }
+}
+
+fn encode_frontiers(writer: &mut Writer, frontiers: &BTreeMap<StreamId, Frontier>) {
+    writer.count(frontiers.len());
+    for (stream, frontier) in frontiers {
+        writer.u64(stream.0);
+        writer.count(frontier.0.len());
+        for (partition, next) in &frontier.0 {
+            writer.u32(partition.0);
+            writer.u64(next.0);
+        }
+    }
+}
+
+fn decode_frontiers(reader: &mut Reader<'_>) -> Result<BTreeMap<StreamId, Frontier>, Malformed> {
+    let mut frontiers: BTreeMap<StreamId, Frontier> = BTreeMap::new();
+    for _ in 0..reader.count(12)? {
+        let frontier = frontiers.entry(StreamId(reader.u64()?)).or_default();
+        for _ in 0..reader.count(12)? {
+            frontier.0.insert(PartitionNumber(reader.u32()?), Offset(reader.u64()?));
+        }
+    }
+    Ok(frontiers)
 }
 
 #[cfg(test)]
@@ -276,7 +301,12 @@ mod tests {
         let progress = Progress { result_log, ..progress };
         assert_eq!(Progress::decode(&seventh).as_ref(), Ok(&progress));
         assert_eq!(progress.encode(), seventh);
-        for bytes in [bytes, second, third, fifth, sixth, seventh] {
+        let eighth = [&[8], &sixth[1..], &[0], &parts[2..7].concat()].concat();
+        let diverged = progress.frontiers.clone();
+        let progress = Progress { result_log: None, diverged, ..progress };
+        assert_eq!(Progress::decode(&eighth).as_ref(), Ok(&progress));
+        assert_eq!(progress.encode(), eighth);
+        for bytes in [bytes, second, third, fifth, sixth, seventh, eighth] {
             assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
         }
     }

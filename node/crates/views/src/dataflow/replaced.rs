@@ -24,7 +24,7 @@ use super::upsert::{Earlier, Upsert, decode};
 
 /// The length of a key before its offset, and before its primary key.
 const OFFSET_AT: usize = 8;
-const PRIMARY_KEY_AT: usize = 16;
+pub(super) const PRIMARY_KEY_AT: usize = 16;
 
 /// The most entries that one write deletes.
 const DELETED_MAX: usize = 16_384;
@@ -145,19 +145,37 @@ impl Upsert {
             return Err(StepError::TooLarge);
         }
 
-        // Encode each row again, without the columns that the view does not read.
-        let entries = found.values().map(|(_, entry)| decode(entry).map(|(_, row)| row));
-        let whole = table.output.decode(entries.collect::<Result<Vec<_>, _>>()?)?;
+        self.narrow(table, found.values_mut().map(|(_, entry)| entry).collect())?;
+        Ok(Replaced(found))
+    }
+
+    /// Encodes entries of the operator `table` again, without the columns that this one lacks.
+    pub(super) fn narrow(
+        &self,
+        table: &Upsert,
+        entries: Vec<&mut Vec<u8>>,
+    ) -> Result<(), StepError> {
+        let whole = table.rows_of(entries.iter().map(|entry| &**entry))?;
         let mut columns = Vec::new();
         for field in self.output.schema.fields() {
             columns.push(whole.column(whole.schema().index_of(field.name())?).clone());
         }
-        let rows = self.output.all.encode(&conform(&self.output.schema, columns, found.len())?)?;
-        for (row, (_, entry)) in found.values_mut().enumerate() {
+        let rows =
+            self.output.all.encode(&conform(&self.output.schema, columns, entries.len())?)?;
+        for (row, entry) in entries.into_iter().enumerate() {
             entry.truncate(size_of::<i64>());
             entry.extend_from_slice(rows.get(row));
         }
-        Ok(Replaced(found))
+        Ok(())
+    }
+
+    /// Decodes entries of this operator.
+    pub(super) fn rows_of<'a>(
+        &self,
+        entries: impl Iterator<Item = &'a Vec<u8>>,
+    ) -> Result<RecordBatch, StepError> {
+        let rows = entries.map(|entry| decode(entry).map(|(_, row)| row));
+        Ok(self.output.decode(rows.collect::<Result<Vec<_>, _>>()?)?)
     }
 
     /// Stores the rows of events whose changes the later operators have had already. `node` is the

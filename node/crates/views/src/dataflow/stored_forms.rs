@@ -1,8 +1,11 @@
-//! Pins the bytes that temporal joins and schedules store. The state of a view can outlive its
-//! events, so a change of these needs a converter.
+//! Pins the bytes that temporal joins, schedules and recoveries store. The state of a view can
+//! outlive its events, so a change of these needs a converter.
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
+use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use arrow::array::{
     ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, TimestampMicrosecondArray,
@@ -12,10 +15,11 @@ use super::context::Context;
 use super::deferred::Deferred;
 use super::expiry::Expiring;
 use super::state::Space;
+use super::upsert::Earlier;
 use super::{
     Changes, End, EventColumns, Expiry, Graph, Lifetime, Limits, Node, Operator, Outlet,
-    OutletRule, Output, Progress, RowTime, StorageError, Stored, TemporalJoin, Upsert, Usage,
-    Visit, Writes,
+    OutletRule, Output, Progress, Rescued, RowTime, StorageError, Stored, TemporalJoin, Upsert,
+    Usage, Visit, Writes,
 };
 use crate::fold::{Evaluate, EvaluateError};
 
@@ -180,4 +184,80 @@ fn schedules_keep_their_stored_form() {
         "0001 fffe 8000000000000011 018000000000000003 = 0200000000000000 0000000000000000",
     ];
     assert_entries(writes, &expected);
+}
+
+/// Entries in the order of their keys.
+#[derive(Debug)]
+struct Sorted(Vec<(Vec<u8>, Vec<u8>)>);
+
+impl Stored for Sorted {
+    fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
+        let find = |key: &&[u8]| self.0.iter().find(|entry| entry.0 == *key);
+        Ok(keys.iter().map(|key| find(key).map(|entry| entry.1.clone())).collect())
+    }
+
+    fn scan(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), StorageError> {
+        let is_inside = |key: &[u8]| start <= key && end.is_none_or(|end| key < end);
+        let mut entries = self.0.iter().filter(|(key, _)| is_inside(key));
+        let _ended_early = entries.try_for_each(|(key, value)| visit(key, value));
+        Ok(())
+    }
+}
+
+#[test]
+fn rescued_rows_keep_their_stored_form_and_are_those_at_the_frontier() {
+    // Before the offset 2, the rows 7 and 8 exist. Then 7 changes twice, and 9 is added.
+    let nulls: ArrayRef = Arc::new(Int64Array::new_null(5));
+    let events = RecordBatch::try_from_iter([
+        ("id", numbers(&[7, 8, 7, 7, 9])),
+        ("deleted", Arc::new(BooleanArray::new_null(5))),
+        ("replaces", Arc::clone(&nulls)),
+        ("snapshot", nulls),
+        ("partition", Arc::new(Int32Array::from(vec![3; 5]))),
+        ("offset", numbers(&[0, 1, 2, 3, 4])),
+    ])
+    .unwrap();
+    let output = Arc::new(events.schema().project(&[4]).unwrap());
+    let columns = EventColumns { deleted: 1, replaces: 2, snapshot: 3, offset: 5 };
+    let table = Upsert::new(&events.schema(), columns, vec![0], &output, vec![Some(4)]).unwrap();
+    let mut writes = Writes::default();
+    let mut space = Space::new(&Empty, NODE, 0);
+    let earlier = Earlier::Lent(&mut writes);
+    table.apply(&events, &mut space, earlier, &mut Context::new(&limits())).unwrap();
+    space.finish(&mut writes, &mut Usage::default());
+    writes.puts.sort();
+    let copy = Sorted(writes.puts);
+
+    let at = |offset| Frontier([(PartitionNumber(3), Offset(offset))].into());
+    let frontiers = [(StreamId(6), at(5))].into();
+    let mut progress = Progress { fingerprint: 0xf, frontiers, ..Progress::default() };
+    let rescued = Rescued::new(StreamId(6), at(2));
+    let saved = RefCell::new(Vec::new());
+    let write = |writes: &Writes| {
+        saved.borrow_mut().extend_from_slice(&writes.puts);
+        Ok(())
+    };
+    rescued.save(&copy, &progress, &write).unwrap_err();
+    progress.links.replaced_from = Some(at(1));
+    rescued.save(&copy, &progress, &write).unwrap();
+
+    let mut saved = saved.into_inner();
+    saved.sort();
+    let expected = [
+        "fffd 0002 0000000000000006 = 01 0f00000000000000",
+        "fffd 0002 0000000000000006 0000000000000000 018000000000000007 = 0000000000000000 \
+         0180000003",
+    ];
+    assert_entries(Writes { puts: saved[..2].to_vec(), deletes: Vec::new() }, &expected);
+    let puts = rescued.select(saved, &table, "partition").unwrap();
+    let expected = [
+        "018000000000000007 = 0000000000000000 0180000003",
+        "018000000000000008 = 0100000000000000 0180000003",
+    ];
+    assert_entries(Writes { puts, deletes: Vec::new() }, &expected);
 }

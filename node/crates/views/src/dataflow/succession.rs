@@ -160,6 +160,7 @@ impl Succession {
             quarantined: former.quarantined,
             frontiers: former.frontiers.clone(),
             marks: former.marks.renumbered(&origins).without_horizon(),
+            diverged: former.diverged.clone(),
             inherited: Some(inherited),
             ..before_first_step(graph, former)
         };
