@@ -11,12 +11,15 @@
 //! the snapshot's offset up to the mark. No record is ever aborted. If a writer fails inside a
 //! step, its successor completes the step with the changes that are still missing.
 //!
+//! A large view that only gains rows is itself their lasting place. Its snapshots are *hashed*: a
+//! record has the eight-byte hashes of many rows, each of which had that many copies.
+//!
 //! Layout of a mark, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 1 | epoch u64 | generation: optional u64 | erasure u64
+//! version u8 | epoch u64 | generation: optional u64 | erasure u64
 //! | deleted events: list of (stream u64 | hash u64) | inputs: positions
-//! | snapshot u64 | erased_before u64 | outdated_at: optional i64
+//! | snapshot u64 | erased_before u64 | outdated_at: optional i64 | in version 2: hash seed u64
 //! ```
 
 use std::collections::BTreeMap;
@@ -50,12 +53,18 @@ pub const DROPPED: Offset = Offset::ZERO;
 /// Epochs reach JavaScript as numbers, which are exact up to this one.
 pub const EPOCH_MAX: u64 = (1 << 53) - 1;
 
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 
 /// A snapshot is due once reading the view's rows takes this many records for each row, plus
 /// [`RECORDS_TOLERATED`]. Snapshots then add at most half to the size of the changes.
 const RECORDS_PER_ROW_MAX: u64 = 3;
 const RECORDS_TOLERATED: u64 = 100_000;
+
+/// The size up to which a view that only gains rows has them in its snapshots too.
+const UNHASHED_ROWS_MAX: u64 = 10_000;
+
+/// A snapshot writes all hashes again, and so waits for one new record among this many rows.
+const ROWS_PER_UNHASHED_RECORD: u64 = 16;
 
 /// The time that connected subscribers get to read the removals of a `DELETE`.
 const ERASURE_DELAY: Duration = Duration::from_secs(5);
@@ -100,8 +109,10 @@ pub struct Mark {
     pub snapshot: Offset,
     /// The records before this offset may have erased values, and do not stay for the history.
     pub erased_before: Offset,
-    /// The time of the first removal after the snapshot.
+    /// The time of the first removal after the snapshot, or from which it has had rows to hash.
     pub outdated_at: Option<Time>,
+    /// The seed of the snapshot's hashes, if it is hashed.
+    pub hash_seed: Option<u64>,
 }
 
 /// The `DELETE` statements on the streams below a view.
@@ -153,6 +164,7 @@ impl Mark {
             snapshot: offset.advance(1),
             erased_before: offset.advance(1),
             outdated_at: None,
+            hash_seed: None,
         }
     }
 
@@ -164,6 +176,13 @@ impl Mark {
         self.snapshot < self.erased_before
             || records_max < end.since(self.snapshot)
             || self.outdated_at.is_some_and(|time| time.after(history) <= now)
+    }
+
+    /// Returns true if a view that only gains rows has enough of them in a log that ends at `end`
+    /// to replace them with hashes.
+    #[must_use]
+    pub fn has_rows_to_hash(&self, end: Offset, rows: u64) -> bool {
+        UNHASHED_ROWS_MAX < rows && rows / ROWS_PER_UNHASHED_RECORD < end.since(self.snapshot)
     }
 
     /// Returns the first offset that a reader of this step needs. The mark before the snapshot
@@ -184,7 +203,7 @@ impl Mark {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::new();
-        writer.u8(VERSION);
+        writer.u8(if self.hash_seed.is_some() { VERSION } else { 1 });
         writer.u64(self.epoch);
         encode_optional(&mut writer, self.generation.map(|generation| generation.0));
         self.deletions.encode(&mut writer);
@@ -192,6 +211,9 @@ impl Mark {
         writer.u64(self.snapshot.0);
         writer.u64(self.erased_before.0);
         encode_optional(&mut writer, self.outdated_at.map(|time| time.0.cast_unsigned()));
+        if let Some(seed) = self.hash_seed {
+            writer.u64(seed);
+        }
         writer.finish()
     }
 
@@ -201,7 +223,7 @@ impl Mark {
     /// Fails if the bytes are anything else.
     pub fn decode(bytes: &[u8]) -> Result<Mark, Malformed> {
         let mut reader = Reader::new(bytes);
-        reader.version(VERSION)?;
+        let version = reader.version_up_to(VERSION)?;
         let mark = Mark {
             epoch: reader.u64()?,
             generation: decode_optional(&mut reader)?.map(ViewId),
@@ -210,6 +232,7 @@ impl Mark {
             snapshot: Offset(reader.u64()?),
             erased_before: Offset(reader.u64()?),
             outdated_at: decode_optional(&mut reader)?.map(|micros| Time(micros.cast_signed())),
+            hash_seed: if version == VERSION { Some(reader.u64()?) } else { None },
         };
         reader.end()?;
         Ok(mark)
@@ -234,6 +257,7 @@ mod tests {
             snapshot: Offset(8),
             erased_before: Offset(9),
             outdated_at: Some(Time(10)),
+            hash_seed: None,
         };
         let stored = "01 0200000000000000 01 0300000000000000 0400000000000000 \
             01000000 0500000000000000 0b00000000000000 \
@@ -242,7 +266,12 @@ mod tests {
         let bytes = mark.encode();
         let hex = String::from_iter(bytes.iter().map(|byte| format!("{byte:02x}")));
         assert_eq!(hex, stored.replace(' ', ""));
-        assert_eq!(Mark::decode(&bytes), Ok(mark));
+        assert_eq!(Mark::decode(&bytes), Ok(mark.clone()));
+
+        let hashed = Mark { hash_seed: Some(12), ..mark };
+        let bytes = [&[2], &bytes[1..], &12_u64.to_le_bytes()].concat();
+        assert_eq!(hashed.encode(), bytes);
+        assert_eq!(Mark::decode(&bytes), Ok(hashed));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use alluvium_formats::columns::{APPENDED_AT, OFFSET};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Changes, conform};
 use alluvium_views::fingerprint::{hash, list, quoted, row_format, type_text};
+use alluvium_views::row_hashes::{Origin, Terms};
 use arrow::array::{
     Array, ArrayBuilder, ArrayRef, AsArray, BinaryArray, BinaryBuilder, BooleanArray, Int64Array,
     Int64Builder, RecordBatch,
@@ -23,6 +24,8 @@ use arrow::row::{RowConverter, SortField};
 use futures::stream::BoxStream;
 
 use crate::integers::to_i64;
+
+const OTHER_COLUMNS: &str = "a record has other columns than its step";
 
 /// Encoded rows that are computed as they are polled.
 pub type EncodedStream = BoxStream<'static, Result<EncodedRows, SqlError>>;
@@ -123,6 +126,13 @@ impl RowCodec {
     }
 }
 
+impl From<Terms> for EncodedRows {
+    fn from(terms: Terms) -> EncodedRows {
+        let (data, weights) = terms.finish();
+        EncodedRows { data, weights }
+    }
+}
+
 impl EncodedRows {
     /// Returns the rows that a mask selects.
     ///
@@ -133,6 +143,12 @@ impl EncodedRows {
             data: filter(&self.data, mask)?.as_binary().clone(),
             weights: filter(&self.weights, mask)?.as_primitive().clone(),
         })
+    }
+
+    /// Returns true if a row is missing, because only its hash is known.
+    #[must_use]
+    pub fn has_unknown(&self) -> bool {
+        self.data.null_count() != 0
     }
 
     /// Returns the changes that undo these.
@@ -223,10 +239,34 @@ impl Records {
         EncodedRows { data: data.collect(), weights: weights.collect() }
     }
 
+    /// Visits the terms of a step, and the changes before its snapshot, each with its weight.
+    pub(crate) fn visit(
+        &self,
+        step: &Step,
+        mut visit: impl FnMut(Origin, &[u8], i64),
+    ) -> Result<(), SqlError> {
+        let own = to_i64(step.mark.snapshot);
+        for (index, snapshot) in self.snapshots.iter().enumerate() {
+            let is_earlier = self.offsets.value(index) < own;
+            let has_layout = self.layouts.value(index) == step.layout;
+            let origin = match snapshot {
+                _ if self.is_mark(index) => continue,
+                None if is_earlier && has_layout => Origin::Earlier,
+                _ if is_earlier => continue,
+                _ if !has_layout => return Err(damaged(OTHER_COLUMNS)),
+                Some(offset) if offset == own && step.mark.hash_seed.is_some() => Origin::Hashes,
+                Some(offset) if offset != own && offset != to_i64(DROPPED) => continue,
+                Some(_) | None => Origin::Log,
+            };
+            visit(origin, self.rows.data.value(index), self.weight(index));
+        }
+        Ok(())
+    }
+
     /// Returns the changes, the dropped rows, and the rows of a step's snapshot.
     pub(crate) fn terms_of(&self, step: &Step) -> Result<EncodedRows, SqlError> {
         if self.layouts.iter().any(|layout| layout != Some(step.layout)) {
-            return Err(damaged("a record has other columns than its step"));
+            return Err(damaged(OTHER_COLUMNS));
         }
         let wanted = [step.mark.snapshot, DROPPED].map(|offset| Some(to_i64(offset)));
         let each = self.snapshots.iter().enumerate();

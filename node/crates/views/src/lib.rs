@@ -22,3 +22,4 @@ pub mod fold;
 pub mod group;
 pub mod kernels;
 pub mod plan;
+pub mod row_hashes;

@@ -179,7 +179,7 @@ impl Search<'_> {
             let rows = view.codec.encode(&rows, vec![-1; rows.num_rows()])?;
             difference = difference.wrapping_add(self.digest(rows)?);
         }
-        let mut terms = records.clone().before(step.end).terms(step.clone()).await?;
+        let mut terms = records.terms(step.clone(), &view.rows, self.key).await?;
         while let Some(rows) = terms.try_next().await? {
             difference = difference.wrapping_add(self.digest(rows)?);
         }

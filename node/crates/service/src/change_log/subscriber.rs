@@ -177,8 +177,7 @@ impl Subscription<'_> {
         }
 
         let turn = Turn::take().await;
-        let records = records.before(step.end);
-        let mut terms = records.terms(step).await?;
+        let mut terms = records.terms(step, &self.view.rows, self.key.as_ref()).await?;
         if let Some(key) = self.key.clone() {
             let codec = Arc::clone(&self.view.codec);
             let restrict =

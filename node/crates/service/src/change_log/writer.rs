@@ -10,6 +10,9 @@
 //! generation or an erasure. From there on it appends the steps of the copy as they come.
 //!
 //! A snapshot is computed from the log, and its rows go between the changes of later steps.
+//!
+//! If the view has lost a row of which the log has only a hash, no removal can be written. The log
+//! then begins again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +35,7 @@ use super::{LoggedView, engine};
 use crate::node::Node;
 
 /// The shortest time between two comparisons of the view with the catalog. While the log has
-/// removed rows, their age is checked at this interval too.
+/// removed rows or rows to hash, their age is checked at this interval too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The most updates of the copy that share one append.
@@ -60,6 +63,7 @@ struct Writer<'a> {
 struct Snapshot {
     offset: Offset,
     rows: EncodedStream,
+    hash_seed: Option<u64>,
     /// See [`Mark::outdated_at`].
     outdated_at: Option<Time>,
 }
@@ -92,13 +96,16 @@ pub(super) async fn attempt(
         row_count: 0,
         snapshot: None,
     };
-    Box::pin(writer.write_difference(
+    let is_written = Box::pin(writer.write_difference(
         written,
         followed.snapshot,
         &followed.frontiers,
         followed.horizon,
     ))
     .await?;
+    if !is_written {
+        return Box::pin(writer.begin_again()).await;
+    }
     if writer.apply(Some(Update::Reached(Arc::new(followed.frontiers)))).await? {
         Box::pin(writer.follow(followed.updates)).await?;
         Box::pin(writer.finish()).await?;
@@ -107,14 +114,15 @@ pub(super) async fn attempt(
 }
 
 impl Writer<'_> {
-    /// Writes the changes that lead from the records of earlier attempts to `rows`.
+    /// Writes the changes that lead from the records of earlier attempts to `rows`. Returns false
+    /// if one of them is unknown.
     async fn write_difference(
         &mut self,
         written: PinnedLog,
         rows: BatchStream,
         frontiers: &Frontiers,
         horizon: Option<Time>,
-    ) -> Result<(), SqlError> {
+    ) -> Result<bool, SqlError> {
         let codec = Arc::clone(&self.view.codec);
         let (counter, counted) = watch::channel(0);
         let present = rows.map(move |rows| {
@@ -123,16 +131,17 @@ impl Writer<'_> {
             codec.encode(&rows, vec![1; rows.num_rows()])
         });
 
-        // A log of other columns cannot be continued, and begins again.
+        // A log of other columns cannot be continued, and begins again. So does a hashed one
+        // whose view can now lose rows.
         let last = written.last_step().await?;
         let last =
             last.filter(|it| it.layout == self.view.codec.layout() && written.has_rows_of(it));
+        let last = last.filter(|step| step.mark.hash_seed.is_none() || self.only_gains_rows());
         let mut changes = if let Some(last) = last {
             self.mark = Mark { epoch: self.mark.epoch, ..last.mark.clone() };
             // The predecessor may have left removals without a mark.
             self.has_removals = last.end < written.offsets().end;
-            let logged = written.terms(last).await?.map_ok(EncodedRows::negated);
-            written.sum(present.chain(logged).boxed()).await?
+            written.difference(last, present.boxed()).await?
         } else {
             self.mark.deletions.clone_from(&self.view.deletions);
             self.appender.push_mark(&self.mark).await?;
@@ -145,6 +154,9 @@ impl Writer<'_> {
             || !includes(frontiers, &self.mark.inputs);
         let has_outlets = !self.view.rows.graph().expiry.outlets.is_empty();
         while let Some(changes) = changes.try_next().await? {
+            if changes.has_unknown() {
+                return Ok(false);
+            }
             let mut dropped = Vec::new();
             if has_outlets {
                 let rows = self.view.codec.decode(&changes)?.rows;
@@ -160,7 +172,25 @@ impl Writer<'_> {
         self.mark.deletions.clone_from(&self.view.deletions);
         self.mark.generation = Some(self.view.rows.id());
         self.row_count = *counted.borrow();
-        Ok(())
+        Ok(true)
+    }
+
+    /// Empties the log. The next attempt adds all rows.
+    async fn begin_again(&mut self) -> Result<(), SqlError> {
+        let opening = Mark::opening(self.mark.epoch, self.appender.end());
+        self.appender
+            .push_mark(&Mark { deletions: self.view.deletions.clone(), ..opening })
+            .await?;
+        self.appender.flush().await
+    }
+
+    fn only_gains_rows(&self) -> bool {
+        self.view.rows.graph().output.may_log
+    }
+
+    fn has_rows_to_hash(&self) -> bool {
+        self.only_gains_rows()
+            && self.mark.has_rows_to_hash(self.appender.end(), self.row_count.unsigned_abs())
     }
 
     async fn follow(&mut self, mut updates: Updates) -> Result<(), SqlError> {
@@ -256,6 +286,9 @@ impl Writer<'_> {
                 snapshot.outdated_at.get_or_insert(now);
             }
         }
+        if self.has_rows_to_hash() {
+            self.mark.outdated_at.get_or_insert(now);
+        }
         self.has_changes = false;
         self.appender.push_mark(&self.mark).await?;
         self.last.send_replace(Some(Step {
@@ -279,14 +312,18 @@ impl Writer<'_> {
         };
         let Some(step) = self.last.borrow().as_ref().filter(is_due).cloned() else { return Ok(()) };
         let offset = step.end;
-        let rows = self.engine.pin_log(self.stream, None).await?.rows(step).await?;
-        self.snapshot = Some(Snapshot { offset, rows, outdated_at: None });
+        let hash_seed =
+            self.mark.hash_seed.or_else(|| self.has_rows_to_hash().then(clock::random_id));
+        let rows = self.engine.pin_log(self.stream, None).await?.snapshot(step, hash_seed).await?;
+        self.snapshot = Some(Snapshot { offset, rows, hash_seed, outdated_at: None });
         Ok(())
     }
 
     /// Adds rows to the snapshot, or completes it if there are no more.
     async fn continue_snapshot(&mut self, rows: Option<EncodedRows>) -> Result<(), SqlError> {
-        let Some(Snapshot { offset, outdated_at, .. }) = self.snapshot else { return Ok(()) };
+        let Some(Snapshot { offset, hash_seed, outdated_at, .. }) = self.snapshot else {
+            return Ok(());
+        };
         if let Some(rows) = rows {
             for (index, &weight) in rows.weights.values().iter().enumerate() {
                 self.appender.push(rows.data.value(index), weight, Some(offset)).await?;
@@ -295,6 +332,7 @@ impl Writer<'_> {
         }
         self.snapshot = None;
         self.mark.snapshot = offset;
+        self.mark.hash_seed = hash_seed;
         self.mark.outdated_at = outdated_at;
 
         // Inside a step, the mark at its end will name the snapshot.

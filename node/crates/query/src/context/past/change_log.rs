@@ -9,8 +9,10 @@ use alluvium_core::change_log::{DATA, WEIGHT};
 use alluvium_core::ids::Offset;
 use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
+use alluvium_dataflow::routing::Key;
 use alluvium_formats::columns::scan_schema;
 use alluvium_sql::error::SqlError;
+use alluvium_views::row_hashes::Wanted;
 use datafusion::datasource::provider_as_source;
 use datafusion::functions_aggregate::expr_fn::sum;
 use datafusion::logical_expr::{LogicalPlanBuilder, ident, lit};
@@ -22,6 +24,7 @@ use parking_lot::Mutex;
 use super::cut::Cut;
 use crate::change_records::{EncodedRows, EncodedStream, Records, Step};
 use crate::context::Context;
+use crate::context::stored::StoredRows;
 use crate::host::{Freshness, PartitionPin};
 use crate::scan::deferred::DeferredTable;
 
@@ -31,7 +34,7 @@ const SEARCH_GROWTH: u64 = 16;
 /// The records that a change log had at one moment.
 #[derive(Clone, Debug)]
 pub struct PinnedLog {
-    context: Arc<Context>,
+    pub(super) context: Arc<Context>,
     stream: Arc<Stream>,
     pin: PartitionPin,
 }
@@ -92,43 +95,94 @@ impl PinnedLog {
         self.pin.start <= step.mark.snapshot
     }
 
-    /// Returns the snapshot of a step and all pinned changes after that snapshot, in any order.
-    pub fn terms(&self, step: Step) -> BoxFuture<'_, Result<EncodedStream, SqlError>> {
+    /// Returns terms that add up to the rows of `view` at a step. With a key, the other rows may be
+    /// missing.
+    pub fn terms<'a>(
+        &'a self,
+        step: Step,
+        view: &'a StoredRows,
+        key: Option<&'a Key>,
+    ) -> BoxFuture<'a, Result<EncodedStream, SqlError>> {
+        let log = self.clone().before(step.end);
         Box::pin(async move {
-            if !self.has_rows_of(&step) {
-                return Err(SqlError::unavailable(
-                    "the change log has lost its snapshot; try again",
-                ));
+            match step.mark.hash_seed {
+                Some(seed) => log.rows_from_view(step, seed, view, key).await,
+                None => log.own_terms(step).await,
             }
-            let batches = self.read(step.mark.snapshot..self.pin.end).await?;
-            Ok(batches.map(move |records| records?.terms_of(&step)).boxed())
+        })
+    }
+
+    /// Returns the changes that lead from all pinned records to the rows `present`, removals first.
+    /// Some may be [unknown](EncodedRows::has_unknown).
+    pub fn difference(
+        &self,
+        last: Step,
+        present: EncodedStream,
+    ) -> BoxFuture<'_, Result<EncodedStream, SqlError>> {
+        Box::pin(async move {
+            let terms = match last.mark.hash_seed {
+                Some(seed) => self.match_hashes(last, seed, present, Wanted::Difference).await?,
+                None => {
+                    present.chain(self.own_terms(last).await?.map_ok(EncodedRows::negated)).boxed()
+                }
+            };
+            self.sum(terms).await
+        })
+    }
+
+    /// Returns the records of a new snapshot at a step. `hash_seed` must be that of the step, if
+    /// that has one.
+    pub fn snapshot(
+        self,
+        step: Step,
+        hash_seed: Option<u64>,
+    ) -> BoxFuture<'static, Result<EncodedStream, SqlError>> {
+        let log = self.before(step.end);
+        Box::pin(async move {
+            match hash_seed {
+                Some(seed) => log.hashed_snapshot(step, seed).await,
+                None => log.sum(log.own_terms(step).await?).await,
+            }
         })
     }
 
     /// Adds up the weights of equal rows, and returns those that do not cancel, removals first. It
     /// has the memory of a statement, and spills beyond that.
     pub fn sum(&self, terms: EncodedStream) -> BoxFuture<'_, Result<EncodedStream, SqlError>> {
-        let unread = Mutex::new(Some(terms.map(|rows| rows?.into_batch()).boxed()));
-        let read = move |_| {
-            let twice = || SqlError::internal("a change log was scanned twice");
-            ready(unread.lock().take().ok_or_else(twice)).boxed()
-        };
-        let table = Arc::new(DeferredTable::new(EncodedRows::schema(), Arc::new(read)));
         Box::pin(async move {
-            let plan = LogicalPlanBuilder::scan("terms", provider_as_source(table), None)?
+            let plan = scan_of(terms)?
                 .aggregate([ident(DATA)], [sum(ident(WEIGHT)).alias("total")])?
                 .filter(ident("total").not_eq(lit(0_i64)))?
                 .sort([ident("total").sort(true, false)])?
                 .project([ident(DATA), ident("total").alias(WEIGHT)])?;
-            let sums = self.context.run_plan(plan.build()?).await?;
-            Ok(sums.map(|batch| EncodedRows::from_batch(&batch?)).boxed())
+            self.run(plan).await
         })
     }
 
-    /// Returns the rows of the view at a step.
-    pub fn rows(self, step: Step) -> BoxFuture<'static, Result<EncodedStream, SqlError>> {
-        let log = self.before(step.end);
-        Box::pin(async move { log.sum(log.terms(step).await?).await })
+    /// Sorts terms by their data, within the same memory.
+    pub(super) async fn sort(&self, terms: EncodedStream) -> Result<EncodedStream, SqlError> {
+        self.run(scan_of(terms)?.sort([ident(DATA).sort(true, false)])?).await
+    }
+
+    async fn run(&self, plan: LogicalPlanBuilder) -> Result<EncodedStream, SqlError> {
+        let batches = self.context.run_plan(plan.build()?).await?;
+        Ok(batches.map(|batch| EncodedRows::from_batch(&batch?)).boxed())
+    }
+
+    /// Returns the rows of a step's snapshot and all pinned changes after that, in any order.
+    async fn own_terms(&self, step: Step) -> Result<EncodedStream, SqlError> {
+        let batches = self.read_from(step.mark.snapshot).await?;
+        Ok(batches.map(move |records| records?.terms_of(&step)).boxed())
+    }
+
+    pub(super) async fn read_from(
+        &self,
+        start: Offset,
+    ) -> Result<BoxStream<'static, Result<Records, SqlError>>, SqlError> {
+        if start < self.pin.start {
+            return Err(SqlError::unavailable("the change log has lost its snapshot; try again"));
+        }
+        self.read(start..self.pin.end).await
     }
 
     async fn read(
@@ -141,4 +195,14 @@ impl PinnedLog {
         let events = self.context.log().read(&self.stream, &pins, &columns).await?;
         Ok(events.map(|events| Records::new(&events?)).boxed())
     }
+}
+
+fn scan_of(terms: EncodedStream) -> Result<LogicalPlanBuilder, SqlError> {
+    let unread = Mutex::new(Some(terms.map(|rows| rows?.into_batch()).boxed()));
+    let read = move |_| {
+        let twice = || SqlError::internal("a change log was scanned twice");
+        ready(unread.lock().take().ok_or_else(twice)).boxed()
+    };
+    let table = Arc::new(DeferredTable::new(EncodedRows::schema(), Arc::new(read)));
+    Ok(LogicalPlanBuilder::scan("terms", provider_as_source(table), None)?)
 }

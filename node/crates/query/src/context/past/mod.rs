@@ -9,6 +9,7 @@
 
 pub(crate) mod change_log;
 mod cut;
+mod hashed_log;
 mod relations;
 pub(crate) mod table_replay;
 

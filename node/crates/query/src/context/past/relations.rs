@@ -25,6 +25,7 @@ use super::change_log::PinnedLog;
 use super::cut::Cut;
 use super::table_replay;
 use crate::change_records::RowCodec;
+use crate::context::stored::ReadStored;
 use crate::context::{Context, Pinned};
 use crate::host::Freshness;
 use crate::scan::deferred::DeferredTable;
@@ -306,11 +307,15 @@ impl<'a> Relations<'a> {
             self.time.since(step.logged_at).as_millis()
         ));
 
+        let view = self.context.stored(name)?.ok_or_else(unknown)?;
+        let source = Arc::new((records, step, view));
         let read = move |_| {
-            let rows = records.clone().rows(step.clone());
+            let source = Arc::clone(&source);
             let codec = Arc::clone(&codec);
             async move {
-                let changes = rows.await?.map(move |rows| codec.decode(&rows?));
+                let (records, step, view) = &*source;
+                let rows = records.sum(records.terms(step.clone(), view, None).await?).await?;
+                let changes = rows.map(move |rows| codec.decode(&rows?));
                 let copies =
                     |changes: Changes| stream::iter(changes.copies(1)).map_err(SqlError::from);
                 Ok(changes.map_ok(copies).try_flatten().boxed())
