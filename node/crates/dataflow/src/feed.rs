@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-use crate::routing::{Key, KeyIndex};
+use crate::routing::{Key, KeyIndex, Routed};
 
 /// The size of the changes that may wait for one subscriber.
 pub const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -123,6 +123,7 @@ pub struct Updates {
 /// Tells a subscriber with a key how far its feed has come.
 #[derive(Debug)]
 struct Progress {
+    id: u64,
     latest: Arc<Mutex<Latest>>,
     /// The value of `latest` at the previous report, or when the subscriber joined.
     reported: Latest,
@@ -167,6 +168,11 @@ impl Drop for Waiting {
 }
 
 impl Queue {
+    fn is_idle(&self) -> bool {
+        let state = self.state.lock();
+        state.updates.is_empty() && !state.awaits_frontiers && !state.has_overflowed
+    }
+
     fn cut_off(&self) {
         *self.state.lock() = Queued { has_overflowed: true, ..Queued::default() };
         self.changed.notify_one();
@@ -210,13 +216,13 @@ impl Feed {
             self.unkeyed.push(Arc::downgrade(&queue));
             return Updates { queue, progress: None };
         };
-        self.keyed.insert(key, Arc::downgrade(&queue));
+        let id = self.keyed.insert(key, Arc::downgrade(&queue));
         let mut interval = tokio::time::interval(PROGRESS_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let reported = self.latest.lock().clone();
         let origin = Arc::clone(&self.origin);
         let latest = Arc::clone(&self.latest);
-        let progress = Progress { latest, reported, interval, origin };
+        let progress = Progress { id, latest, reported, interval, origin };
         Updates { queue, progress: Some(progress) }
     }
 
@@ -228,15 +234,26 @@ impl Feed {
 
     /// Sends an update. `update` is not called if there is no subscriber.
     pub fn send(&mut self, update: impl FnOnce() -> Update) {
-        self.deliver(update, true);
+        self.deliver(update, true, |_, _| {});
     }
 
     /// Sends the last changes of a step and its frontiers. A subscriber with a key is woken once.
     pub fn end_step(&mut self, changes: Vec<Changes>, frontiers: BTreeMap<StreamId, Frontier>) {
         for part in changes {
-            self.deliver(|| Update::Rows(Arc::new(part)), false);
+            self.deliver(|| Update::Rows(Arc::new(part)), false, |_, _| {});
         }
         self.send(|| Update::Reached(Arc::new(frontiers)));
+    }
+
+    /// Sends changes to the subscribers that `divert` leaves, of those whose keys they have. The
+    /// last changes of a step wake them only together with its frontiers.
+    pub fn send_or_divert(
+        &mut self,
+        changes: Changes,
+        is_last: bool,
+        divert: impl FnOnce(&Changes, &mut Routed),
+    ) {
+        self.deliver(|| Update::Rows(Arc::new(changes)), !is_last, divert);
     }
 
     /// Returns the changes that have the key of some subscriber.
@@ -248,7 +265,12 @@ impl Feed {
     }
 
     /// Queues an update. `wakes` is false if subscribers with a key may wait for the frontiers.
-    fn deliver(&mut self, update: impl FnOnce() -> Update, wakes: bool) {
+    fn deliver(
+        &mut self,
+        update: impl FnOnce() -> Update,
+        wakes: bool,
+        divert: impl FnOnce(&Changes, &mut Routed),
+    ) {
         self.forget_departed();
         let Some(backlog) = self.backlog.as_ref().filter(|_| self.has_subscribers()) else {
             return;
@@ -264,7 +286,7 @@ impl Feed {
         let waiting = Arc::new(Waiting { update, bytes, backlog: Arc::clone(backlog) });
         push_to(self.unkeyed.iter(), &waiting);
         match &waiting.update {
-            Update::Rows(changes) => self.route(changes, &waiting, wakes),
+            Update::Rows(changes) => self.route(changes, &waiting, wakes, divert),
             Update::Dropped(_) => {}
             Update::Reached(frontiers) => {
                 // This comes first, so that a report is never older than frontiers from the queue.
@@ -279,15 +301,23 @@ impl Feed {
     }
 
     /// Queues changes for the subscribers whose keys they have.
-    fn route(&mut self, changes: &Changes, waiting: &Arc<Waiting>, wakes: bool) {
-        let Ok(routed) = self.keyed.route(&changes.rows) else {
+    fn route(
+        &mut self,
+        changes: &Changes,
+        waiting: &Arc<Waiting>,
+        wakes: bool,
+        divert: impl FnOnce(&Changes, &mut Routed),
+    ) {
+        let Ok(mut routed) = self.keyed.route(&changes.rows) else {
             // Any of the subscribers may have lost a row.
             for queue in self.keyed.subscribers().filter_map(Weak::upgrade) {
                 queue.cut_off();
             }
             return;
         };
-        for (subscriber, numbers) in routed {
+        divert(changes, &mut routed);
+        for (id, numbers) in routed {
+            let subscriber = self.keyed.get(id);
             let Some(queue) = subscriber.upgrade() else { continue };
             if queue.push(waiting, Some(numbers)) {
                 self.woken.push(Weak::clone(subscriber));
@@ -330,6 +360,12 @@ impl Drop for Feed {
 }
 
 impl Updates {
+    /// Returns the id of a subscriber with a key, if it has taken all its rows and their frontiers.
+    #[must_use]
+    pub fn id_if_idle(&self) -> Option<u64> {
+        Some(self.progress.as_ref()?.id).filter(|_| self.queue.is_idle())
+    }
+
     /// Returns the next update, or `None` once the feed has ended. Cancelling it loses nothing.
     pub async fn next(&mut self) -> Option<Update> {
         loop {
@@ -377,10 +413,8 @@ impl Progress {
     fn report(&mut self, queue: &Queue) -> Option<Update> {
         // The rows before these frontiers have been queued by now, so they are read first.
         let latest = self.latest.lock().clone()?;
-        let state = queue.state.lock();
-        let has_all = state.updates.is_empty() && !state.awaits_frontiers && !state.has_overflowed;
         let is_new = !self.reported.as_ref().is_some_and(|known| Arc::ptr_eq(known, &latest));
-        if !has_all || !is_new {
+        if !queue.is_idle() || !is_new {
             return None;
         }
         self.reported = Some(Arc::clone(&latest));

@@ -5,8 +5,8 @@
 //! columns that is in use, however many subscribers there are. It knows nothing of where the rows
 //! come from.
 //!
-//! Invariant: every row that satisfies a condition has its key. The reverse does not hold, so a
-//! subscriber still evaluates its condition on the rows that it is given.
+//! Invariant: every row that satisfies a condition has its key. The reverse holds only for an
+//! [exact](Key::is_exact) key, so other subscribers evaluate their conditions on the rows they get.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -18,6 +18,9 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, Rows, SortField};
 
+/// The numbers of the rows that each subscriber gets, by its id.
+pub type Routed = BTreeMap<u64, Vec<u32>>;
+
 /// The values that a condition requires of some columns.
 #[derive(Clone, Debug)]
 pub struct Key {
@@ -25,6 +28,7 @@ pub struct Key {
     /// An array for each column, with a row for each combination of values.
     values: Vec<ArrayRef>,
     encoded: Arc<HashSet<Vec<u8>>>,
+    is_exact: bool,
 }
 
 /// Subscribers of type `T`, by their keys.
@@ -87,7 +91,15 @@ impl Key {
         let converter = RowConverter::new(sorted.collect()).ok()?;
         let rows = converter.convert_columns(&values).ok()?;
         let encoded = Arc::new(rows.iter().map(|row| row.data().to_vec()).collect());
-        Some(Key { columns: Arc::new(KeyColumns { fields, converter }), values, encoded })
+        let is_exact = condition.equality_count() == Some(fields.len())
+            && values.iter().all(|values| values.logical_null_count() == 0);
+        Some(Key { columns: Arc::new(KeyColumns { fields, converter }), values, encoded, is_exact })
+    }
+
+    /// Returns true if every row with the key satisfies the condition.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        self.is_exact
     }
 
     /// Returns the values of the first of these columns, up to one that the key does not have.
@@ -147,7 +159,8 @@ impl<T> Default for KeyIndex<T> {
 }
 
 impl<T> KeyIndex<T> {
-    pub(crate) fn insert(&mut self, key: &Key, subscriber: T) {
+    /// Adds a subscriber, and returns its id.
+    pub(crate) fn insert(&mut self, key: &Key, subscriber: T) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
         self.subscribers.insert(id, subscriber);
@@ -160,6 +173,11 @@ impl<T> KeyIndex<T> {
         for values in key.encoded.iter() {
             self.tables[index].ids.entry(values.clone()).or_default().push(id);
         }
+        id
+    }
+
+    pub(crate) fn get(&self, id: u64) -> &T {
+        &self.subscribers[&id]
     }
 
     pub(crate) fn subscribers(&self) -> impl ExactSizeIterator<Item = &T> {
@@ -193,10 +211,10 @@ impl<T> KeyIndex<T> {
             .collect())
     }
 
-    /// Returns each subscriber whose key some of the rows have, with the numbers of those rows.
-    pub(crate) fn route(&self, rows: &RecordBatch) -> Result<Vec<(&T, Vec<u32>)>, ArrowError> {
+    /// Returns the id of each subscriber whose key some of the rows have, with their numbers.
+    pub(crate) fn route(&self, rows: &RecordBatch) -> Result<Routed, ArrowError> {
         // In the order of their ids, subscribers are close to each other in memory.
-        let mut routed: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
+        let mut routed = Routed::new();
         for table in &self.tables {
             let encoded = table.columns.encode(rows)?;
             for (number, row) in (0..).zip(encoded.iter()) {
@@ -205,6 +223,6 @@ impl<T> KeyIndex<T> {
                 }
             }
         }
-        Ok(routed.into_iter().map(|(id, numbers)| (&self.subscribers[&id], numbers)).collect())
+        Ok(routed)
     }
 }

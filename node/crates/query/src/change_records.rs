@@ -196,18 +196,21 @@ impl Records {
 
     /// Returns the weight of a record.
     #[must_use]
+    #[inline]
     pub fn weight(&self, index: usize) -> i64 {
         self.rows.weights.value(index)
     }
 
     /// Returns true if a record is a mark.
     #[must_use]
+    #[inline]
     pub fn is_mark(&self, index: usize) -> bool {
         self.weight(index) == 0
     }
 
     /// Returns true if a record is a change of which subscribers are told.
     #[must_use]
+    #[inline]
     pub fn is_change(&self, index: usize) -> bool {
         !self.is_mark(index) && self.snapshots.is_null(index)
     }

@@ -46,6 +46,7 @@ pub(crate) use self::subscriber::{Steps, subscribe_in_steps};
 const PARTITION: PartitionNumber = PartitionNumber(0);
 
 /// A view with a change log, as this node's catalog has it.
+#[derive(Clone)]
 struct LoggedView {
     name: String,
     log: ChangeLog,
@@ -110,6 +111,11 @@ impl LoggedView {
         }
         let frontier = inputs.get(&self.rows.streams()[0].id).cloned().unwrap_or_default();
         (frontier, implicit::number_of(position))
+    }
+
+    /// Returns the name that a subscriber's frontiers have.
+    fn frontier_name(&self) -> &str {
+        if self.log.is_implicit() { &self.rows.streams()[0].definition.name } else { &self.name }
     }
 
     /// Returns true if the frontiers of the view's streams determine its rows.

@@ -23,6 +23,7 @@ use super::tail::{Item, Position, Tail};
 use super::{LoggedView, PARTITION, engine, lease};
 use crate::node::Node;
 use crate::view::changes::UPSERT;
+use crate::view::direct::{Loan, StepEnd};
 use crate::view::replays::Turn;
 use crate::view::row_sender::{End, RowSender, until_end};
 use crate::view::shared_feeds::{KeyedReader, Next, Publisher, Source};
@@ -218,7 +219,7 @@ impl Subscription<'_> {
         let source = Source { stream: log.stream.id, view: None, schema };
         let start = |publisher, _| {
             let tail = Tail::new(self.node, log, self.view, position.offset);
-            publish(Arc::clone(self.node), tail, position, publisher).boxed()
+            publish(Arc::clone(self.node), self.view.clone(), tail, position, publisher).boxed()
         };
         let present = ready(Some(position.frontier())).boxed();
         self.node.view_reader.shared_feeds.join(source, self.key.as_ref()?, present, start).await
@@ -231,7 +232,21 @@ impl Subscription<'_> {
         position: &mut Position,
     ) -> Result<(), End> {
         while let Some(reader) = feed.as_mut() {
-            match reader.next(&position.frontier()).await {
+            let since = position.frontier();
+            let is_exact = self.key.as_ref().is_some_and(Key::is_exact);
+            let parts = self.sender.unfiltered_parts().filter(|_| is_exact);
+            let loan =
+                parts.and_then(|parts| reader.lend(parts, self.view.frontier_name(), &since));
+            let next = reader.next(&since).await;
+
+            // The feed may have sent steps itself, even one after those that it has just reported.
+            let sent = loan.map(Loan::end).filter(|sent| position.offset < *sent);
+            if let Some(offset) = sent {
+                *position =
+                    Position { offset, epoch: reader.epoch_at(offset).unwrap_or(position.epoch) };
+            }
+            match next {
+                Next::Changes(_, frontier) if Some(frontier.0[&PARTITION]) <= sent => {}
                 Next::Changes(parts, frontier) => {
                     for changes in &parts {
                         self.sender.add_in_order(changes).await?;
@@ -252,16 +267,20 @@ impl Subscription<'_> {
 
     async fn finish(&mut self, position: Position, inputs: &Frontiers) -> Result<(), End> {
         let (frontier, number) = self.view.shown(position, inputs);
-        let LoggedView { name, log, rows, .. } = self.view;
         self.sender.set_generation(number);
-        let name = if log.is_implicit() { &rows.streams()[0].definition.name } else { name };
-        self.sender.finish(name, frontier).await
+        self.sender.finish(self.view.frontier_name(), frontier).await
     }
 }
 
 /// Publishes the steps after `last`, one by one. It ends at anything else, which each subscriber
 /// then meets in its own reads.
-async fn publish(node: Arc<Node>, mut tail: Tail, mut last: Position, mut publisher: Publisher) {
+async fn publish(
+    node: Arc<Node>,
+    view: LoggedView,
+    mut tail: Tail,
+    mut last: Position,
+    mut publisher: Publisher,
+) {
     publisher.begin_epoch(last.offset, last.epoch);
     while node.availability().is_ok()
         && let Ok(items) = tail.read().await
@@ -281,7 +300,9 @@ async fn publish(node: Arc<Node>, mut tail: Tail, mut last: Position, mut publis
                         publisher.begin_epoch(end.offset, end.epoch);
                     }
                     last = end;
-                    publisher.end_step(&end.frontier(), inputs)
+                    let (frontier, number) = view.shown(end, &inputs);
+                    let shown = StepEnd { offset: end.offset, frontier, number };
+                    publisher.end_step(&end.frontier(), inputs, &shown)
                 }
                 Item::Trimmed | Item::Ended => return,
             };

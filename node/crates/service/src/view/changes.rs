@@ -98,9 +98,7 @@ impl Begin {
 
 impl Sender {
     pub fn new(view: ViewId, columns: &SchemaRef, parts: &Parts) -> Sender {
-        let mut fields = vec![Arc::new(Field::new(CHANGE, DataType::Utf8, false))];
-        fields.extend(nullable(columns).fields().iter().cloned());
-        Sender { schema: Arc::new(Schema::new(fields)), view, parts: parts.clone() }
+        Sender { schema: marked_schema(columns), view, parts: parts.clone() }
     }
 
     /// Returns rows of the view with this value of [`CHANGE`].
@@ -154,4 +152,11 @@ impl Sender {
     async fn send_one(&self, part: SubscriptionMessage) -> Result<(), Disconnected> {
         self.parts.send(Ok(part)).await.map_err(|_| Disconnected)
     }
+}
+
+/// Returns the column [`CHANGE`], followed by those of a view.
+pub(super) fn marked_schema(columns: &SchemaRef) -> SchemaRef {
+    let mut fields = vec![Arc::new(Field::new(CHANGE, DataType::Utf8, false))];
+    fields.extend(nullable(columns).fields().iter().cloned());
+    Arc::new(Schema::new(fields))
 }

@@ -9,6 +9,7 @@ pub(crate) mod changes;
 mod chunks;
 pub(crate) mod dataflow_lag;
 pub mod dataflow_store;
+pub(crate) mod direct;
 mod finality;
 pub(crate) mod fold_state;
 pub mod groups;

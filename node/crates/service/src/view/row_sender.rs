@@ -70,6 +70,11 @@ impl<'a> RowSender<'a> {
         Key::of(self.condition.as_deref()?, &self.rows.schema, Some)
     }
 
+    /// Returns the subscriber's channel, unless its rows must pass a policy.
+    pub fn unfiltered_parts(&self) -> Option<&Parts> {
+        self.filter.is_none().then_some(&self.sender.parts)
+    }
+
     /// Sets the number that further frontiers have after their `@`.
     pub fn set_generation(&mut self, generation: ViewId) {
         self.sender.view = generation;

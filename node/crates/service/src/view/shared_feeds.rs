@@ -27,6 +27,9 @@ use arrow::error::ArrowError;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 
+use super::changes::Parts;
+use super::direct::{Channels, Loan, StepEnd};
+
 /// The interval at which a feed checks that it still has subscribers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -78,6 +81,7 @@ pub struct KeyedReader {
     gathered: Vec<Arc<Changes>>,
     gathered_bytes: usize,
     epochs: Epochs,
+    channels: Arc<Mutex<Channels>>,
 }
 
 /// What a subscriber does next.
@@ -98,6 +102,7 @@ struct SharedFeed {
     /// The frontier up to which changes have been published.
     reached: Frontier,
     epochs: Epochs,
+    channels: Arc<Mutex<Channels>>,
 }
 
 impl SharedFeeds {
@@ -130,6 +135,7 @@ impl SharedFeeds {
             feed: Feed::default(),
             reached: reached.clone(),
             epochs: Epochs::default(),
+            channels: Arc::default(),
         };
         let shared = Arc::new(Mutex::new(shared));
         let reader = self.subscribe(&shared, key);
@@ -164,6 +170,7 @@ impl SharedFeeds {
             gathered: Vec::new(),
             gathered_bytes: 0,
             epochs: Arc::clone(&shared.epochs),
+            channels: Arc::clone(&shared.channels),
         }
     }
 }
@@ -215,16 +222,33 @@ impl Publisher {
         if HELD_BYTES_MAX < self.held_bytes
             && let Some(held) = self.take_held()?
         {
-            self.shared.lock().feed.send(|| Update::Rows(Arc::new(held)));
+            self.send(held, None);
         }
         Ok(())
     }
 
     /// Publishes the frontier of the added parts, with those of further streams.
-    pub fn end_step(&mut self, frontier: &Frontier, further: Frontiers) -> Result<(), ArrowError> {
-        let held = self.take_held()?;
-        self.publish_with(Vec::from_iter(held), frontier, further);
+    pub fn end_step(
+        &mut self,
+        frontier: &Frontier,
+        further: Frontiers,
+        end: &StepEnd,
+    ) -> Result<(), ArrowError> {
+        if let Some(held) = self.take_held()? {
+            self.send(held, Some(end));
+        }
+        self.publish_with(Vec::new(), frontier, further);
         Ok(())
+    }
+
+    /// Sends added parts. `end` is given with the last of a step.
+    fn send(&self, changes: Changes, end: Option<&StepEnd>) {
+        let SharedFeed { feed, channels, .. } = &mut *self.shared.lock();
+        let mut channels = channels.lock();
+        feed.send_or_divert(changes, end.is_some(), |changes, routed| match end {
+            Some(end) => channels.send(changes, end, routed),
+            None => channels.give_up(routed),
+        });
     }
 
     fn take_held(&mut self) -> Result<Option<Changes>, ArrowError> {
@@ -272,6 +296,15 @@ impl KeyedReader {
             }
         }
         Next::Behind
+    }
+
+    /// Lets the feed of a change log send to `parts` while the subscriber waits, if that has sent
+    /// all changes before `since`, and the feed has all later ones.
+    pub(crate) fn lend(&self, parts: &Parts, name: &str, since: &Frontier) -> Option<Loan> {
+        if !self.gathered.is_empty() || !includes(since, &self.start) {
+            return None;
+        }
+        Loan::begin(&self.channels, &self.updates, parts, name, *since.0.values().next()?)
     }
 
     /// Returns the epoch of the step that ends at `offset`, if the source is a change log.

@@ -55,6 +55,12 @@ pub trait Evaluate: Send + Sync + Debug {
         None
     }
 
+    /// Returns the number of terms, if the expression is known to be an `AND` of terms that each
+    /// compare a column with a constant by `=`.
+    fn equality_count(&self) -> Option<usize> {
+        None
+    }
+
     /// Returns some values, if the expression is known to be true only where the input column with
     /// this name equals one of them.
     fn required_values(&self, column: &str) -> Option<ArrayRef> {

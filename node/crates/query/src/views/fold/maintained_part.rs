@@ -24,9 +24,11 @@ use datafusion::common::{Column, DFSchema, DFSchemaRef, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::{conjunction, grouping_set_to_exprlist};
-use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan, when};
+use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan, Operator, when};
 use datafusion::optimizer::simplify_expressions::ExprSimplifier;
-use datafusion::physical_expr::utils::{Guarantee, LiteralGuarantee, collect_columns};
+use datafusion::physical_expr::utils::{
+    Guarantee, LiteralGuarantee, collect_columns, split_conjunction,
+};
 use datafusion::physical_expr::{PhysicalExpr, expressions};
 
 use super::aggregate_calls::{Call, call_of, grouping_sets_refusal};
@@ -119,6 +121,18 @@ impl Evaluate for Physical {
 
     fn choices(&self) -> Option<Vec<usize>> {
         choices(&self.0)
+    }
+
+    fn equality_count(&self) -> Option<usize> {
+        let terms = split_conjunction(&self.0);
+        let all = terms.iter().all(|term| {
+            term.downcast_ref::<expressions::BinaryExpr>().is_some_and(|term| {
+                *term.op() == Operator::Eq
+                    && term.left().downcast_ref::<expressions::Column>().is_some()
+                    && term.right().downcast_ref::<expressions::Literal>().is_some()
+            })
+        });
+        all.then_some(terms.len())
     }
 
     fn required_values(&self, column: &str) -> Option<ArrayRef> {
