@@ -1,11 +1,11 @@
 """A large append-only result keeps its rows in a log, until something needs them in order."""
 
 import alluvium_client
-from federation.servers import until
-from transactions.cluster import killed
+from federation.servers import Node, once_available, until, until_redundant
+from transactions.cluster import killed, started
 
 from .follower import Follower, files_with
-from .test_layers import ANN, Case
+from .test_layers import ANN, FLAGS, Case
 
 TOTALS = "SELECT count(*), sum(id) FROM kept"
 ALL = [(33_000, 3 * 11_000 * 11_001 // 2)]
@@ -61,3 +61,85 @@ class AppendOnly(Case):
         self.sql(f"DELETE FROM orders WHERE customer = '{ANN}'")
         self.assertEqual(self.sql(TOTALS), [(22_000, 11_000 * 11_001)])
         until(lambda: not files_with(self.node, ANN))
+
+
+class ChangeLogs(Case):
+    """The change log of such a view has only hashes of the rows beyond its history."""
+
+    ROWS = 12_000
+    LOG = "FROM system.partitions WHERE stream LIKE 'alluvium_changes%'"
+
+    def fill(self):
+        self.create("kept", "SELECT id, customer FROM orders", "WITH (history = '1 hour')")
+        self.order()
+        self.sql(f"""INSERT INTO orders SELECT n, md5(n::TEXT) || md5((-n)::TEXT), 1
+            FROM generate_series(1, {self.ROWS}) g (n)""")
+        self.follower = Follower([self.node], "kept")
+        self.follower.catch_up()
+
+    def outlast_history(self):
+        [(end,)] = self.sql(f"SELECT end_offset {self.LOG}")
+        with self.follower:
+            self.sql("ALTER MATERIALIZED VIEW kept SET (history = '2 seconds')")
+            until(lambda: self.sql(f"SELECT start_offset + 1 >= {end} {self.LOG}") == [(True,)])
+        self.sql("ALTER MATERIALIZED VIEW kept SET (history = '1 hour')")
+
+    def segment_bytes(self):
+        return sum(path.stat().st_size for path in self.node.folder.glob("data/**/*.parquet"))
+
+    def test_old_rows_leave_the_disk_and_are_read_from_the_view(self):
+        self.start("1 second")
+        self.fill()
+        self.expire()
+        until(lambda: self.sql(f"SELECT segment_bytes > {32 * self.ROWS} {self.LOG}") == [(True,)])
+        self.outlast_history()
+        until(lambda: self.assertIn(self.segment_bytes() // self.ROWS, (8, 9)))
+
+        # The second snapshot is made from the hashes of the first.
+        self.sql("INSERT INTO orders SELECT n, 'bob', 1 FROM generate_series(1, 1000) g (n)")
+        self.follower.catch_up()
+        self.outlast_history()
+        [(time,)] = self.sql("SELECT now()")
+        earlier = self.sql("TABLE kept")
+        self.order()
+        self.assertCountEqual(self.sql(f"SELECT * FROM kept AS OF '{time}'"), earlier)
+        self.follower.catch_up()
+        self.restore()
+        self.follower.nodes = [self.node]
+        self.order()
+        self.follower.catch_up()
+
+        # The log still has this row, and can remove it. From here on it decides on snapshots.
+        with self.follower:
+            self.sql(f"DELETE FROM orders WHERE customer = '{ANN}'")
+            self.follower.reach()
+        for condition in ("", "id = 2", "customer = 'bob'"):
+            Follower([self.node], "kept", condition).catch_up()
+
+        # It has only hashes of these, and begins again.
+        with self.follower:
+            self.sql("DELETE FROM orders WHERE customer = 'bob'")
+            self.follower.reach(snapshots=2)
+        until(lambda: self.assertEqual(files_with(self.node, ANN), []))
+
+    def test_a_new_writer_logs_each_missing_row_once(self):
+        nodes = [Node(f"--name=n{number}", *FLAGS) for number in range(3)]
+        self.node = self.enterContext(started(nodes))[0]
+        self.sql = self.node.sql
+        self.sql("CREATE STREAM orders (id INT, customer TEXT, item INT)")
+        self.fill()
+        self.outlast_history()
+        self.follower.nodes = nodes
+        for _ in range(3):
+            until_redundant(nodes)
+            [(owner,)] = self.sql(f"SELECT owner {self.LOG}")
+            self.sql = nodes[owner - 2].sql
+            with self.follower:
+                self.order()
+                with killed(nodes[owner - 1]):
+                    once_available(self.order)
+                self.follower.reach()
+        self.sql("REBUILD VIEW kept")
+        self.create("kept", "SELECT id, customer FROM orders UNION ALL SELECT 0, 'new'")
+        self.follower.catch_up()
+        self.assertEqual({change[0] for change in self.follower.changes}, {"upsert"})

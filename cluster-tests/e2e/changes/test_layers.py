@@ -117,7 +117,7 @@ class Dataflows(Case):
             until(lambda view=view: self.entries(view, "rows of items") == 0)
         self.sql("ALTER STREAM orders SET (retention = '1 second')")
         self.expire()
-        self.assertEqual(self.entries("shelves", "rows of items"), 2)
+        self.assertEqual(self.entries("shelves", "rows of items"), 0)
         # Neither view reads the id, so neither can tell which rows are meant.
         _, notices = self.node.noticed("DELETE FROM orders WHERE customer = 'bob' AND id = 2")
         self.assertRegex(notices, '"names".*customer')

@@ -1,8 +1,10 @@
 """Where subscriptions begin, and how those of views without the option `history` resume."""
 
 import itertools
+import re
 import signal
 import unittest
+from contextlib import ExitStack
 
 import alluvium_client
 from alluvium_client.result import read_ipc
@@ -164,6 +166,36 @@ class Subscribers(unittest.TestCase):
             self.sql("UPDATE items SET turn = turn + 1")
             for follower in followers:
                 follower.reach()
+
+    def test_a_subscriber_with_a_key_gets_small_and_large_steps_in_order(self):
+        self.start()
+        for view, options in [("v", "dataflow = true"), ("logged", "history = '1 hour'")]:
+            self.view(view, "SELECT n, extract(epoch FROM at)::INT AS s FROM hits", options)
+        conditions = ("n = 1", "n = 1 AND s = 2", "n = 1 AND s > 2", "n = 1 AND s + 1 = 2")
+        each = itertools.product(("v", "logged"), conditions)
+        followers = [Follower([self.node], view, condition) for view, condition in each]
+        for _ in range(2):
+            with ExitStack() as stack:
+                for follower in followers:
+                    stack.enter_context(follower).reach()
+                for count in (1, 3, 100, 2, 100, 3):
+                    self.sql(f"""INSERT INTO hits SELECT n, to_timestamp(s)
+                        FROM generate_series(1, 2) a (n), generate_series(1, {count}) b (s)""")
+                    for follower in followers:
+                        follower.reach()
+
+    def test_a_subscriber_with_a_key_that_stops_reading_misses_no_step(self):
+        self.start()
+        self.view("v")
+        session = self.enterContext(self.node.connect())
+        session.execute("BEGIN; DECLARE c CURSOR FOR SUBSCRIBE TO v WHERE n = 1")
+        follower = self.enterContext(Follower([self.node], "v", "n = 1"))
+        for _ in range(30):
+            self.hit(1)
+            follower.reach()
+        frontiers = [session.execute("FETCH 1 FROM c").fetchone()[-1] for _ in range(30)]
+        offsets = [int(re.split("[:@]", frontier)[1]) for frontier in frontiers]
+        self.assertEqual(offsets, list(range(1, 31)))
 
     def test_the_subscriber_of_a_parked_view_gets_the_cause(self):
         self.start("--memory-bytes=512MB")

@@ -57,6 +57,16 @@ async fn nodes_without_a_copy_serve_a_view() -> Result<()> {
 }
 
 #[tokio::test]
+async fn nodes_without_a_copy_follow_retention_and_policies() -> Result<()> {
+    run(&["unittest", "changes.test_forwarding"]).await
+}
+
+#[tokio::test]
+async fn a_view_with_a_history_borrows_its_table() -> Result<()> {
+    run(&["unittest", "changes.test_borrowing"]).await
+}
+
+#[tokio::test]
 async fn an_append_only_result_is_kept_in_a_log() -> Result<()> {
     run(&["unittest", "changes.test_append_only"]).await
 }

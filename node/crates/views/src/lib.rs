@@ -12,6 +12,7 @@
 //! 5. [`fingerprint`] writes the texts by which stored state is recognized.
 //! 6. [`plan`] is the interface to the SQL planner.
 //! 7. [`kernels`] has fast paths for joins, grouping, arithmetic and patterns in queries.
+//! 8. [`row_hashes`] finds the rows of a view of which its change log has only hashes.
 #![forbid(unsafe_code)]
 
 pub mod aggregate;

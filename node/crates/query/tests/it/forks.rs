@@ -32,14 +32,14 @@ async fn bank() -> World {
 }
 
 /// Returns the result of a statement that waits for its fold while `meanwhile` runs.
-async fn read_around(world: &World, meanwhile: impl Future<Output = ()>) -> String {
+async fn read_around(world: &World, query: &str, meanwhile: impl Future<Output = ()>) -> String {
     let barrier = world.host.pause_next_fold_read();
     let write = async {
         barrier.wait().await;
         meanwhile.await;
         barrier.wait().await;
     };
-    let both = Box::pin(futures::future::join(world.rows(JOINT), write));
+    let both = Box::pin(futures::future::join(world.rows(query), write));
     tokio::time::timeout(Duration::from_secs(60), both).await.unwrap().0
 }
 
@@ -57,8 +57,28 @@ async fn tables_and_views_go_on_while_a_reader_of_them_waits_for_a_fold() {
         );
         assert_eq!(world.rows("TABLE bank").await, "22\n");
     };
-    assert_eq!(read_around(&world, Box::pin(meanwhile)).await, "30,30,30,1\n");
+    assert_eq!(read_around(&world, JOINT, Box::pin(meanwhile)).await, "30,30,30,1\n");
     assert_eq!(world.rows(JOINT).await, "22,22,22,1\n");
+}
+
+#[tokio::test]
+async fn a_statement_whose_fork_has_no_memory_begins_again() {
+    // The first cut has the visit and lacks the update. The copy has had both, so only a fork can
+    // reach that cut. A second attempt sees the update.
+    for (fork_bytes, expected) in [(1 << 20, "60,30,2\n"), (0, "62,31,2\n")] {
+        let world = bank().await;
+        let script = "CREATE MATERIALIZED VIEW visited AS
+            SELECT balance FROM accounts JOIN visits ON owner = length(page) + 3";
+        world.script(script).await;
+        world.host.restart_dataflows_with(|dataflows| dataflows.with_fork_bytes(fork_bytes));
+        let meanwhile = async {
+            world.script("INSERT INTO visits VALUES ('home')").await;
+            world.script("UPDATE accounts SET balance = 11 WHERE id = 1").await;
+            assert_eq!(world.rows("SELECT sum(balance) FROM visited").await, "62\n");
+        };
+        let query = "SELECT (SELECT sum(balance) FROM visited), total, n FROM bank, pages";
+        assert_eq!(read_around(&world, query, Box::pin(meanwhile)).await, expected);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
