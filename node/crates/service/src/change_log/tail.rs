@@ -45,9 +45,9 @@ pub(super) enum Item {
     Changes(Changes),
     /// The end of a step, and the frontiers of the view's streams there.
     StepEnd(Position, Frontiers),
-    /// The log has lost the next record.
+    /// The log has lost the next record, or has begun again with the same columns.
     Trimmed,
-    /// The log is gone, or has begun again.
+    /// The log is gone, or goes on with other columns or an unwanted generation.
     Ended,
 }
 
@@ -136,13 +136,14 @@ impl Tail {
         };
         for run in live.chunk_by(continues) {
             let step = records.is_mark(run[0]).then(|| records.step(run[0])).transpose()?;
-            if run.iter().any(|&index| records.layouts.value(index) != self.codec.layout())
-                || step.as_ref().is_some_and(|step| !self.continues_in(step))
-            {
+            let has_layout =
+                run.iter().all(|&index| records.layouts.value(index) == self.codec.layout());
+            if !has_layout || step.as_ref().is_some_and(|step| !self.continues_in(step)) {
                 // The changes since the last step lead to a generation that is not followed.
                 let last = items.iter().rposition(|item| matches!(item, Item::StepEnd(..)));
                 items.truncate(last.map_or(0, |last| last + 1));
-                items.push(Item::Ended);
+                let is_opening = step.is_some_and(|step| step.mark.generation.is_none());
+                items.push(if has_layout && is_opening { Item::Trimmed } else { Item::Ended });
                 break;
             }
             items.push(match step {
