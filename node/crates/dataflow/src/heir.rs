@@ -118,6 +118,8 @@ impl Stepper<'_> {
         let locked = maintainer.lock(view, &plan).await?;
         let state = maintainer.advance_beyond(view, &plan, locked, &acknowledged).await?;
         let state = self.drain(state).await?;
+        let reached = state.progress.as_ref().ok_or_else(|| changed(view))?;
+        let pins = maintainer.pin_beyond(&plan, reached, &acknowledged).await?;
         let state = Box::pin(maintainer.stepper(view, &plan)?.stop_borrowing(state, &pins)).await?;
         let progress = state.progress.clone().ok_or_else(|| changed(view))?;
         let store = state.store.snapshot();
