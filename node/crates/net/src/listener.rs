@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use crate::connection::identity::ConnectionInfo;
-use crate::connection::limits::{CONNECTIONS_MAX, ConnectionPermit, connections_max};
+use crate::connection::limits::{ConnectionLimits, ConnectionPermit};
 use crate::connection::{Conn, ListenerKind};
 use crate::tls::Tls;
 
@@ -35,8 +35,18 @@ pub struct Acceptor {
 impl Acceptor {
     /// Starts accepting. Must be called on the runtime that will serve the connections.
     pub fn open(listener: TcpListener, kind: ListenerKind, tls: Arc<Tls>) -> Acceptor {
-        let count_max = connections_max(open_file_limit());
-        if count_max < CONNECTIONS_MAX {
+        Acceptor::with_limits(listener, kind, tls, ConnectionLimits::DEFAULT)
+    }
+
+    /// Like [`Acceptor::open`], with other limits than the default ones.
+    pub fn with_limits(
+        listener: TcpListener,
+        kind: ListenerKind,
+        tls: Arc<Tls>,
+        limits: ConnectionLimits,
+    ) -> Acceptor {
+        let count_max = limits.within(open_file_limit()).total;
+        if count_max < limits.total {
             tracing::warn!(
                 listener = kind.as_str(),
                 connections_max = count_max,
@@ -44,7 +54,7 @@ impl Acceptor {
             );
         }
         let (out, ready) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(accept(listener, kind, tls, out));
+        tokio::spawn(accept(listener, kind, tls, limits, out));
         Acceptor { ready }
     }
 
@@ -54,7 +64,13 @@ impl Acceptor {
     }
 }
 
-async fn accept(listener: TcpListener, kind: ListenerKind, tls: Arc<Tls>, out: mpsc::Sender<Conn>) {
+async fn accept(
+    listener: TcpListener,
+    kind: ListenerKind,
+    tls: Arc<Tls>,
+    limits: ConnectionLimits,
+    out: mpsc::Sender<Conn>,
+) {
     let limiter = tls.limiter(kind).clone();
     let mut is_failing = false;
     loop {
@@ -78,7 +94,7 @@ async fn accept(listener: TcpListener, kind: ListenerKind, tls: Arc<Tls>, out: m
         // A socket that is bound to `[::]` reports an IPv4 client as `::ffff:a.b.c.d`.
         let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
         // The limit is read each time, because an operator can change it while the node runs.
-        let Some(permit) = limiter.take(remote.ip(), connections_max(open_file_limit())) else {
+        let Some(permit) = limiter.take(remote.ip(), limits.within(open_file_limit())) else {
             tracing::debug!(%remote, door = ?kind, "too many connections");
             continue;
         };

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use alluvium_base::config::Config;
 use alluvium_net::connection::ListenerKind;
+use alluvium_net::connection::limits::ConnectionLimits;
 use alluvium_net::listener::Acceptor;
 use alluvium_service::node::Addresses;
 use anyhow::Context;
@@ -29,6 +30,7 @@ pub struct Listeners {
     http: TcpListener,
     pg: TcpListener,
     kafka: Option<TcpListener>,
+    kafka_limits: ConnectionLimits,
     metrics: Option<TcpListener>,
 }
 
@@ -40,6 +42,12 @@ impl Listeners {
             http: bind("http_listen", config.http_listen).await?,
             pg: bind("pg_listen", config.pg_listen).await?,
             kafka: bind_if_set("kafka_listen", config.kafka_listen).await?,
+            kafka_limits: ConnectionLimits {
+                total: config.kafka_connections.unwrap_or(ConnectionLimits::DEFAULT.total),
+                per_host: config
+                    .kafka_host_connections
+                    .unwrap_or(ConnectionLimits::DEFAULT.per_host),
+            },
             metrics: bind_if_set("metrics_listen", config.metrics_listen).await?,
         })
     }
@@ -92,7 +100,7 @@ pub fn start(
     io: &Runtime,
     stopped: &watch::Receiver<bool>,
 ) -> (Servers, Servers) {
-    let Listeners { client, peer, http, pg, kafka, metrics } = listeners;
+    let Listeners { client, peer, http, pg, kafka, kafka_limits, metrics } = listeners;
     let (mut servers, mut peer_servers) = (JoinSet::new(), JoinSet::new());
     let io = io.handle();
     // An acceptor runs on the runtime in which it is opened.
@@ -117,7 +125,8 @@ pub fn start(
     let pg = crate::pgwire::serve(state.clone(), pg, until(stopped));
     servers.spawn_on(async move { pg.await.context("serve the PostgreSQL protocol") }, io);
     if let Some(kafka) = kafka {
-        let kafka = open(kafka, ListenerKind::Kafka);
+        let kafka =
+            Acceptor::with_limits(kafka, ListenerKind::Kafka, state.tls.clone(), kafka_limits);
         servers.spawn_on(crate::kafka::serve(state.clone(), kafka, until(stopped)).map(Ok), io);
     }
     (servers, peer_servers)

@@ -89,11 +89,25 @@ pub const KEYS: &[Key] = &[
                the port of --kafka-listen]",
     },
     Key {
+        name: "kafka_connections",
+        flag: "kafka-connections",
+        value_name: Some("COUNT"),
+        default: "",
+        help: "Most connections of Kafka clients [default: 1000]",
+    },
+    Key {
+        name: "kafka_host_connections",
+        flag: "kafka-host-connections",
+        value_name: Some("COUNT"),
+        default: "",
+        help: "Most connections of Kafka clients from one other machine [default: 100]",
+    },
+    Key {
         name: "kafka_schema_registry",
         flag: "kafka-schema-registry",
         value_name: Some("URL"),
         default: "",
-        help: "Schema registry for the Avro values of Kafka producers; --connect-allow must allow it",
+        help: "Schema registry for the values of Kafka producers; --connect-allow must allow it",
     },
     Key {
         name: "metrics_listen",

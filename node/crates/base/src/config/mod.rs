@@ -61,6 +61,10 @@ pub struct Config {
     pub kafka_listen: Option<SocketAddr>,
     /// The `HOST:PORT` at which Kafka clients reach this node, if it differs from the default.
     pub kafka_advertise: Option<String>,
+    /// The connection limit of the Kafka listener, unless it is that of the other listeners.
+    pub kafka_connections: Option<usize>,
+    /// The same for the connections from one remote host.
+    pub kafka_host_connections: Option<usize>,
     /// The URL of the schema registry for the values of Kafka producers.
     pub kafka_schema_registry: Option<String>,
     /// A further address for health checks and metrics, which serves nothing else.

@@ -78,6 +78,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     http_listen = '0.0.0.0:0'\npg_listen = '127.0.0.1:0'\nseeds = ['b:2', 'a:1']\n\
     metrics_listen = '127.0.0.1:0'\n\
     kafka_listen = '127.0.0.1:0'\nkafka_advertise = 'h:9'\nkafka_schema_registry = 'http://r'\n\
+    kafka_connections = 9\nkafka_host_connections = 8\n\
     advertise = 'h'\nlocality = ['region=eu', 'zone=a']\nrejoin = true\n\
     accept_outdated = true\ndead_after = '7s'\nhold_cluster_version = 10\n\
     ready_file = 'r'\ninsecure = true\n\
@@ -98,7 +99,7 @@ const EVERY_KEY: &str = "data_dir = 'd'\nname = 'n'\ncluster_name = 'k'\n\
     service_name = 's'\n";
 
 /// The values of [`EVERY_KEY`], as they are typed on a command line.
-const EVERY_FLAG: [(&str, &str); 61] = [
+const EVERY_FLAG: [(&str, &str); 63] = [
     ("data_dir", "d"),
     ("name", "n"),
     ("cluster_name", "k"),
@@ -109,6 +110,8 @@ const EVERY_FLAG: [(&str, &str); 61] = [
     ("metrics_listen", "127.0.0.1:0"),
     ("kafka_listen", "127.0.0.1:0"),
     ("kafka_advertise", "h:9"),
+    ("kafka_connections", "9"),
+    ("kafka_host_connections", "8"),
     ("kafka_schema_registry", "http://r"),
     ("seeds", "a:1,b:2"),
     ("advertise", "h"),

@@ -36,6 +36,8 @@ pub(super) fn check(settings: &Settings) -> Result<Config, ConfigError> {
         kafka_listen: settings.parse("kafka_listen", resolve)?,
         kafka_advertise: settings
             .parse("kafka_advertise", |text| split_addr(text).map(|_| text.to_owned()))?,
+        kafka_connections: settings.parse("kafka_connections", parse_connections)?,
+        kafka_host_connections: settings.parse("kafka_host_connections", parse_connections)?,
         kafka_schema_registry: settings
             .parse("kafka_schema_registry", |url| Ok::<_, String>(url.to_owned()))?,
         metrics_listen: settings.parse("metrics_listen", resolve)?,
@@ -325,6 +327,11 @@ fn parse_bool(text: &str) -> Result<bool, String> {
 fn parse_cluster_version(text: &str) -> Result<u32, String> {
     let version = text.parse().ok().filter(|version| 0 < *version);
     version.ok_or_else(|| "expected a cluster version, such as 10".to_owned())
+}
+
+fn parse_connections(text: &str) -> Result<usize, String> {
+    let count = text.parse().ok().filter(|count| 0 < *count);
+    count.ok_or_else(|| "expected a number of connections, at least 1".to_owned())
 }
 
 fn parse_name(text: &str) -> Result<String, String> {

@@ -27,13 +27,29 @@ const FILES_RESERVED: u64 = 768;
 /// The limit for one remote host. Loopback is exempt, because a local proxy may carry all clients.
 pub const CONNECTIONS_PER_HOST_MAX: usize = 100;
 
-/// Returns the connection limit of one listener in a process that may have `files_max` open files.
-/// Each listener has its own share, so that clients cannot lock out peers or health checks.
-pub fn connections_max(files_max: u64) -> usize {
-    // A limit that is too low for the whole reserve still leaves a quarter to connections.
-    let spare = files_max.saturating_sub(FILES_RESERVED).max(files_max / 4);
-    let share = usize::try_from(spare).unwrap_or(usize::MAX) / ListenerKind::ALL.len();
-    share.min(CONNECTIONS_MAX)
+/// The most connections of one listener.
+#[derive(Clone, Copy, Debug)]
+pub struct ConnectionLimits {
+    /// The limit for all hosts together.
+    pub total: usize,
+    /// The limit for one remote host.
+    pub per_host: usize,
+}
+
+impl ConnectionLimits {
+    /// The limits of a listener that has no settings.
+    pub const DEFAULT: ConnectionLimits =
+        ConnectionLimits { total: CONNECTIONS_MAX, per_host: CONNECTIONS_PER_HOST_MAX };
+
+    /// Returns the limits in a process that may have `files_max` open files. Each listener has its
+    /// own share, so that clients cannot lock out peers or health checks.
+    #[must_use]
+    pub fn within(self, files_max: u64) -> ConnectionLimits {
+        // A limit that is too low for the whole reserve still leaves a quarter to connections.
+        let spare = files_max.saturating_sub(FILES_RESERVED).max(files_max / 4);
+        let share = usize::try_from(spare).unwrap_or(usize::MAX) / ListenerKind::ALL.len();
+        ConnectionLimits { total: self.total.min(share), ..self }
+    }
 }
 
 /// The reason why this node refused or closed a connection.
@@ -107,21 +123,20 @@ pub struct ConnectionPermit(Arc<ConnectionSlot>);
 
 impl ConnectionLimiter {
     /// Returns a permit for a new connection, evicting another if necessary. Returns `None` if a
-    /// limit, the listener's `count_max` or that of the host, is reached and all connections under
-    /// it are authenticated.
+    /// limit is reached and all connections under it are authenticated.
     pub fn take(
         self: &Arc<ConnectionLimiter>,
         host: IpAddr,
-        count_max: usize,
+        limits: ConnectionLimits,
     ) -> Option<ConnectionPermit> {
         let host = host.to_canonical();
         let mut slots = self.slots.lock();
         let here = slots.by_host.get(&host).copied().unwrap_or(0);
-        let is_crowded = !host.is_loopback() && CONNECTIONS_PER_HOST_MAX <= here;
+        let is_crowded = !host.is_loopback() && limits.per_host <= here;
         let has_capacity = if is_crowded {
             slots.evict_oldest(Some(host))
         } else {
-            slots.count < count_max || slots.evict_oldest(None)
+            slots.count < limits.total || slots.evict_oldest(None)
         };
         if !has_capacity {
             self.count(CloseReason::Full);
@@ -247,7 +262,7 @@ mod tests {
     const REMOTE: &str = "192.0.2.1";
 
     fn take(limiter: &Arc<ConnectionLimiter>, host: &str) -> Option<ConnectionPermit> {
-        limiter.take(host.parse().unwrap(), CONNECTIONS_MAX)
+        limiter.take(host.parse().unwrap(), ConnectionLimits::DEFAULT)
     }
 
     fn authenticated(limiter: &Arc<ConnectionLimiter>, host: &str) -> ConnectionPermit {
@@ -316,10 +331,12 @@ mod tests {
 
     #[test]
     fn the_listeners_together_leave_files_to_the_store() {
-        let limits = [256, 1_024, 4_096, 65_536, u64::MAX].map(connections_max);
+        let limits = [256, 1_024, 4_096, 65_536, u64::MAX]
+            .map(|files| ConnectionLimits::DEFAULT.within(files).total);
         assert_eq!(limits, [12, 51, 665, CONNECTIONS_MAX, CONNECTIONS_MAX]);
         let limiter = Arc::new(ConnectionLimiter::default());
-        let take = |_| limiter.take(LOCAL.parse().unwrap(), connections_max(1_024));
+        let take =
+            |_| limiter.take(LOCAL.parse().unwrap(), ConnectionLimits::DEFAULT.within(1_024));
         let accepted = (0..100).filter_map(take).inspect(|it| it.slot().mark_authenticated());
         let held: Vec<ConnectionPermit> = accepted.collect();
         assert_eq!((held.len(), rejections(&limiter, CloseReason::Full)), (51, 49));
