@@ -26,12 +26,12 @@ class Broker(Node):
 
 
 class Registry(http.server.ThreadingHTTPServer):
-    """A schema registry that has the one request which a reader makes."""
+    """A schema registry that has the requests which a reader makes."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
-            schema = self.server.schemas.get(self.path.removeprefix("/schemas/ids/"))
-            body = json.dumps({"schema": json.dumps(schema)} if schema else {"error_code": 40403})
+            schema = self.server.schemas.get(self.path.split("?")[0])
+            body = json.dumps(schema or {"error_code": 40403})
             self.send_response(200 if schema else 404)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
@@ -45,16 +45,26 @@ class Registry(http.server.ThreadingHTTPServer):
         self.schemas, self.url = {}, f"http://127.0.0.1:{self.server_port}"
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
+    def register(self, kind, text, **referenced):
+        """Registers a schema and those that it refers to. Returns the prefix of its values."""
+        number = len(self.schemas) + 1
+        references = [{"name": name, "subject": name, "version": 1} for name in referenced]
+        schema = {"schemaType": kind, "schema": text, "references": references}
+        self.schemas[f"/schemas/ids/{number}"] = schema
+        for name, other in referenced.items():
+            self.schemas[f"/subjects/{name}/versions/1"] = {"schema": other}
+        return b"\0" + number.to_bytes(4)
+
     def encoder(self, **fields):
         """Registers a record's schema, and returns the function that encodes its values."""
         fields = [{"name": name, "type": kind} for name, kind in fields.items()]
-        schema, number = {"type": "record", "name": "r", "fields": fields}, len(self.schemas) + 1
-        self.schemas[str(number)] = schema
+        schema = {"type": "record", "name": "r", "fields": fields}
+        prefix = self.register("AVRO", json.dumps(schema))
 
         def encode(**row):
             body = io.BytesIO()
             fastavro.schemaless_writer(body, schema, row)
-            return b"\0" + number.to_bytes(4) + body.getvalue()
+            return prefix + body.getvalue()
 
         return encode
 

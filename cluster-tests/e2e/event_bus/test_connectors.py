@@ -152,6 +152,21 @@ class Mock(Connectors, Case):
     def topic(self, name):
         self.mock.list_topics(name, 30)
 
+    def test_an_odd_header_or_time_does_not_stop_a_source(self):
+        record = {"value": b"v", "headers": [(b"r\xe9gion", b"")], "timestamp": 17 * 10**17}
+        self.source("odd", [record])
+        query = "SELECT headers[1]['key'], timestamp FROM odd"
+        self.becomes(self.node, query, [("r\ufffdgion", None)])
+
+    def test_a_row_beyond_the_size_of_a_batch_is_a_dead_letter(self):
+        self.node.sql("CREATE STREAM huge (t TEXT) WITH (dead_letters = 'too_large')")
+        record = {"value": json.dumps({"t": "x" * 9_000_000}), "partition": 0}
+        settings = {"message.max.bytes": 10_000_000, "compression.type": "lz4"}
+        produce(self.servers, "huge", [record], **settings)
+        self.source("huge", ['{"t": "next"}'])
+        self.becomes(self.node, "TABLE huge", [("next",)])
+        self.becomes(self.node, "SELECT position FROM too_large", [(0,)])
+
     def test_every_broker_must_be_allowed(self):
         first = self.servers.split(",")[0]
         self.topic("guarded")
@@ -180,6 +195,39 @@ class Listener(Connectors, Case):
         produce(self.servers, "growing", [{"value": b"new", "partition": 2}])
         self.becomes(self.node, "SELECT value FROM growing", [(b"new",)])
 
+    def test_a_topic_that_was_created_again_is_noticed(self):
+        self.source("feed", [b"old"])
+        self.becomes(self.node, "SELECT count(*) FROM feed", [(1,)])
+        self.node.sql("PAUSE SOURCE feed")
+        self.broker.sql("DROP STREAM feed")
+        produce(self.servers, "feed", [b"new"] * 3)
+        self.node.sql("RESUME SOURCE feed")
+        self.fails_with(self.node, "source", "feed", "belong to other records")
+        self.assertEqual(self.node.sql("SELECT count(*) FROM feed"), [(1,)])
+
+    def test_a_record_that_refuses_its_batch_is_found(self):
+        self.node.sql("""CREATE STREAM grown (n INT, t TEXT GENERATED ALWAYS AS (repeat('x', n))
+            STORED) WITH (dead_letters = 'overgrown')""")
+        self.source("grown", [json.dumps({"n": n}) for n in (1, 34_000_000, 2)])
+        self.becomes(self.node, "SELECT t FROM grown ORDER BY n", [("x",), ("xx",)])
+        self.becomes(self.node, "SELECT position FROM overgrown", [(1,)])
+
+    def test_a_sink_leaves_out_only_the_rows_that_the_topic_refuses(self):
+        self.topic("docs", 1)
+        self.broker.sql("ALTER STREAM docs SET (topic_settings = 'max.message.bytes=1500000')")
+        # The large row would fit if the property did not turn compression off.
+        self.node.sql(f"""CREATE SERVER plain FOREIGN DATA WRAPPER kafka
+                OPTIONS (brokers '{self.servers}', properties 'compression.type=none');
+            CREATE TABLE docs (id INT PRIMARY KEY, body TEXT);
+            INSERT INTO docs VALUES (1, repeat('x', 1200000)), (2, repeat('x', 1600000)), (3, '');
+            COMMIT;
+            CREATE SINK docs FROM docs INTO SERVER plain TOPIC 'docs'""")
+        self.fails_with(self.node, "sink", "docs", '{"id":2}')
+        self.assertEqual([row[0] for row in self.compacted("docs")], [1, 3])
+        self.node.sql("UPDATE docs SET body = '' WHERE id = 2")
+        until(lambda: self.node.status("sink", "docs")[0] == "running")
+        self.assertEqual([row[0] for row in self.compacted("docs")], [1, 2, 3])
+
     def test_mistakes_are_refused_at_creation(self):
         self.topic("known")
         self.node.sql("CREATE STREAM plain (n BIGINT)")
@@ -194,5 +242,7 @@ class Listener(Connectors, Case):
             ("CREATE FOREIGN TABLE t SERVER bus", "CREATE SOURCE"),
             ("ALTER SERVER bus OPTIONS (password 'plain')", "CREATE SECRET"),
             ("ALTER SERVER bus OPTIONS (brokers 'host')", "HOST:PORT"),
+            ("ALTER SERVER bus OPTIONS (properties 'acks=0')", "cannot set acks"),
+            ("ALTER SERVER bus OPTIONS (properties 'linger.ms=x')", "linger.ms is invalid"),
         ]:
             self.assertIn(reason, self.node.error(statement))

@@ -56,9 +56,9 @@ class Clients(Case):
         consumer.close()
         [settings] = self.admin.describe_configs([ConfigResource("topic", "Raw.events-1")]).values()
         self.assertEqual(settings.result()["retention.ms"].value, "86400000")
-        self.assertRaisesRegex(KafkaException, "TOPIC_ALREADY_EXISTS", self.create, "raw_events_1")
+        self.assertRaisesRegex(KafkaException, "TOPIC_ALREADY_EXISTS", self.create, "Raw.events-1")
         self.admin.delete_topics(["Raw.events-1"])["Raw.events-1"].result()
-        self.assertNotIn("raw_events_1", self.admin.list_topics(timeout=30).topics)
+        self.assertNotIn("Raw.events-1", self.admin.list_topics(timeout=30).topics)
 
     def test_every_client_reads_what_every_client_writes(self):
         self.create("mixed", 3)

@@ -52,3 +52,8 @@ async fn kafka_clients_outlast_killed_leaders() -> Result<()> {
 async fn kafka_sources_and_sinks_copy_exactly() -> Result<()> {
     run("test_connectors").await
 }
+
+#[tokio::test]
+async fn kafka_topics_keep_their_names_and_settings() -> Result<()> {
+    run("test_topics").await
+}

@@ -9,7 +9,6 @@
 //!   connects by itself, so the brokers that a Kafka cluster names are checked only afterwards.
 //! - Every local file that SQL opens is below `import_dir`.
 //! - The value of a secret appears in no error and in no `Debug` output.
-#![forbid(unsafe_code)]
 
 pub mod cloud;
 mod error;

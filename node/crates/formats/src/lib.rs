@@ -25,6 +25,7 @@ pub mod rows;
 pub mod sql;
 pub mod suggest;
 pub mod time_fields;
+pub mod topic_settings;
 pub mod uuid;
 pub mod wire;
 pub mod zone;

@@ -23,7 +23,8 @@ use crate::catalog::table_names::ident;
 use crate::computed::constant_default;
 
 /// The options of `CREATE STREAM` that can change later, besides those of the input policy.
-const OPTIONS: [&str; 3] = ["retention", "replicas", "local_retention"];
+const OPTIONS: [&str; 6] =
+    ["retention", "replicas", "local_retention", "topic", "topic_format", "topic_settings"];
 
 /// A definition in the course of one statement.
 pub(crate) struct Draft<'a> {

@@ -78,7 +78,9 @@ fn append_request() {
                 alone
             }
             ClientRows::Json(bytes) => rows::decode_json(&schema, &log, &bytes),
-            ClientRows::Columns(_) | ClientRows::Rows(_) => unreachable!("gRPC has only bytes"),
+            ClientRows::Datums(_) | ClientRows::Columns(_) | ClientRows::Rows(_) => {
+                unreachable!("gRPC has only bytes")
+            }
         };
         if let Ok(rows) = read {
             assert_eq!(rows.schema(), log);

@@ -29,6 +29,7 @@ pub(crate) const OPTIONS: &[&str] = &[
     "schema_registry",
     "schema_registry_user",
     "schema_registry_password",
+    "properties",
 ];
 
 /// The options that librdkafka takes as they are, each with its name there.
@@ -41,6 +42,40 @@ const PROPERTIES: [(&str, &str); 6] = [
     ("ssl_key_pem", "ssl.key.pem"),
 ];
 
+/// The properties of librdkafka that the option `properties` may set. The others reach the node's
+/// files, hold secrets, or decide whether each record is copied once.
+const TUNABLE: &[&str] = &[
+    "batch.num.messages",
+    "batch.size",
+    "broker.address.family",
+    "client.id",
+    "client.rack",
+    "compression.level",
+    "compression.type",
+    "connections.max.idle.ms",
+    "fetch.max.bytes",
+    "fetch.min.bytes",
+    "fetch.wait.max.ms",
+    "linger.ms",
+    "max.partition.fetch.bytes",
+    "message.max.bytes",
+    "message.timeout.ms",
+    "metadata.max.age.ms",
+    "partitioner",
+    "receive.message.max.bytes",
+    "reconnect.backoff.max.ms",
+    "reconnect.backoff.ms",
+    "request.timeout.ms",
+    "retry.backoff.ms",
+    "socket.connection.setup.timeout.ms",
+    "socket.nagle.disable",
+    "socket.receive.buffer.bytes",
+    "socket.send.buffer.bytes",
+    "socket.timeout.ms",
+    "ssl.cipher.suites",
+    "ssl.endpoint.identification.algorithm",
+];
+
 const PROTOCOLS: [&str; 4] = ["plaintext", "ssl", "sasl_plaintext", "sasl_ssl"];
 const MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"];
 
@@ -51,7 +86,27 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub(crate) fn check_settings(settings: &Settings) -> Result<()> {
     brokers(settings)?;
     security(settings)?;
+    let checked = tune(&mut ClientConfig::new(), settings)?.create_native_config();
+    checked.map_err(|error| Reports::new(settings).error(&error))?;
     settings.get("schema_registry").map(Registry::parse_url).transpose().map(drop)
+}
+
+/// Applies the option `properties`, such as `client.rack=a linger.ms=20`.
+pub(super) fn tune<'a>(
+    config: &'a mut ClientConfig,
+    settings: &Settings,
+) -> Result<&'a ClientConfig> {
+    for pair in settings.get("properties").unwrap_or_default().split_whitespace() {
+        let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+        if !TUNABLE.contains(&name) || value.is_empty() {
+            return Err(ConnectorError::Invalid(format!(
+                "properties cannot set {name}; it takes NAME=VALUE, separated by spaces, for {}",
+                TUNABLE.join(", ")
+            )));
+        }
+        config.set(name, value);
+    }
+    Ok(config)
 }
 
 fn brokers(settings: &Settings) -> Result<Vec<(&str, u16)>> {

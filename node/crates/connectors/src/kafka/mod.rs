@@ -1,27 +1,28 @@
 //! Kafka: the client of another cluster, and the conversion between records and rows.
 //!
-//! [`Reader`] and [`Writer`] wrap librdkafka. [`raw`] keeps records as they are, and [`objects`]
-//! turns JSON, Avro and Debezium values into JSON objects. The node's own Kafka listener uses the
+//! [`Reader`] and [`Writer`] wrap librdkafka. [`raw`] keeps records as they are, and [`decode()`]
+//! turns JSON, Avro, Protobuf and Debezium into rows. The node's own Kafka listener uses the
 //! same conversions as a source.
 
-mod avro;
 mod client;
-mod debezium;
+mod decode;
+mod native;
 mod options;
 pub mod raw;
 mod reader;
-mod registry;
-mod values;
 mod writer;
 
+use alluvium_formats::rows::BadRow;
 use bytes::Bytes;
 
 pub(crate) use self::client::{OPTIONS, check_settings};
+pub use self::decode::{Decoded, Reading, Registry, decode};
 pub use self::options::{ConsumeOptions, Format, check_topic, offsets_text};
 pub use self::reader::{Polled, Reader};
-pub use self::registry::Registry;
-pub use self::values::{Objects, Reading, objects};
 pub use self::writer::Writer;
+
+/// The most bytes of a record that its dead letter shows. In hex they fill half a batch.
+const SHOWN_BYTES_MAX: usize = 2 << 20;
 
 /// A record of a topic.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,6 +40,23 @@ pub struct Record {
 }
 
 impl Record {
+    /// Returns the dead letter for this record. It has the value, or the key of a tombstone, as
+    /// text if that is text, and otherwise as `BYTEA` is written.
+    #[must_use]
+    pub fn as_bad(&self, reason: String) -> BadRow {
+        let bytes = self.value.as_deref().or(self.key.as_deref()).unwrap_or_default();
+        let row = match std::str::from_utf8(bytes) {
+            Ok(text) if !text.contains('\0') => {
+                text[..text.floor_char_boundary(SHOWN_BYTES_MAX)].to_owned()
+            }
+            _ => {
+                let shown = bytes.iter().take(SHOWN_BYTES_MAX);
+                shown.fold("\\x".to_owned(), |hex, byte| hex + &format!("{byte:02x}"))
+            }
+        };
+        BadRow { position: self.offset.cast_unsigned(), column: None, reason, row }
+    }
+
     /// Returns the size of the key, the value and the headers.
     #[must_use]
     pub fn byte_count(&self) -> usize {

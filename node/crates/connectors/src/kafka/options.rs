@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use alluvium_core::foreign::Options;
 use alluvium_core::schema::StreamSchema;
+use alluvium_core::schema::topic::{TOPIC_NAME_RULE, is_topic_name};
 
-use super::raw;
 use crate::{ConnectorError, Result};
 
 /// The way in which records become rows.
@@ -15,7 +15,7 @@ pub enum Format {
     Raw,
     /// The value is one row, in JSON or in the framing of a schema registry.
     Row,
-    /// The value is a Debezium change event, in either encoding.
+    /// The value is a Debezium change event, in any encoding.
     Debezium,
 }
 
@@ -24,7 +24,7 @@ pub enum Format {
 pub struct ConsumeOptions {
     /// The format, unless it follows from the stream.
     pub format: Option<Format>,
-    /// True if values are said to be Avro, which needs a schema registry.
+    /// True if values are said to be Avro or Protobuf, which need a schema registry.
     pub needs_registry: bool,
     /// True if the records that exist when the source is created are left out.
     pub starts_at_end: bool,
@@ -36,7 +36,7 @@ impl Format {
     /// Returns the format of a stream for which none is given.
     #[must_use]
     pub fn of(schema: &StreamSchema) -> Format {
-        if raw::is_raw(schema) { Format::Raw } else { Format::Row }
+        if schema.is_raw() { Format::Raw } else { Format::Row }
     }
 }
 
@@ -48,9 +48,9 @@ impl ConsumeOptions {
         let format = match name.as_deref() {
             None => None,
             Some("raw") => Some(Format::Raw),
-            Some("json" | "avro") => Some(Format::Row),
+            Some("json" | "avro" | "protobuf") => Some(Format::Row),
             Some("debezium") => Some(Format::Debezium),
-            Some(_) => return Err(invalid("format takes json, avro, debezium or raw")),
+            Some(_) => return Err(invalid("format takes json, avro, protobuf, debezium or raw")),
         };
         let (starts_at_end, offsets) = match options.remove("start").as_deref() {
             None | Some("earliest") => (false, Some(BTreeMap::new())),
@@ -60,7 +60,7 @@ impl ConsumeOptions {
         let offsets = offsets.ok_or_else(|| {
             invalid("start takes earliest, latest, or offsets by partition such as '0:41230,1:7'")
         })?;
-        let needs_registry = name.as_deref() == Some("avro");
+        let needs_registry = matches!(name.as_deref(), Some("avro" | "protobuf"));
         Ok(ConsumeOptions { format, needs_registry, starts_at_end, offsets })
     }
 }
@@ -81,10 +81,5 @@ pub fn offsets_text(offsets: impl IntoIterator<Item = (i32, i64)>) -> String {
 
 /// Checks the name of a topic by Kafka's rule.
 pub fn check_topic(name: &str) -> Result<()> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if (1..=249).contains(&name.len()) && name.bytes().all(is_allowed) {
-        return Ok(());
-    }
-    let reason = "the name of a topic has 1 to 249 letters, digits, dots, hyphens and underscores";
-    Err(ConnectorError::Invalid(reason.into()))
+    if is_topic_name(name) { Ok(()) } else { Err(ConnectorError::Invalid(TOPIC_NAME_RULE.into())) }
 }

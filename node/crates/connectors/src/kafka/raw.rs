@@ -1,11 +1,9 @@
 //! Raw streams, which keep records as they are.
-//!
-//! A stream is raw if it has the column `value` of [`COLUMNS`], and takes no column that is not
-//! among them. It may compute further columns.
 
 use std::sync::Arc;
 
-use alluvium_core::schema::{Column, ColumnType, StreamSchema};
+use alluvium_core::schema::StreamSchema;
+use alluvium_core::schema::topic::headers_type;
 use alluvium_formats::columns::{UTC, log_type};
 use arrow::array::{
     Array, ArrayRef, AsArray, BinaryArray, ListArray, RecordBatch, StringArray, StructArray,
@@ -22,26 +20,14 @@ use crate::Result;
 pub const COLUMNS: &str =
     "key BYTEA, value BYTEA, headers STRUCT<key TEXT, value BYTEA>[], timestamp TIMESTAMPTZ";
 
-/// Returns true for a raw stream.
+/// Converts the time of a record to microseconds, unless it lies beyond all calendars, as a count
+/// of nanoseconds does.
 #[must_use]
-pub fn is_raw(schema: &StreamSchema) -> bool {
-    let is_known = |column: &Column| match column.name.as_str() {
-        "key" | "value" => column.column_type == ColumnType::Bytes,
-        "headers" => column.column_type == headers_type(),
-        "timestamp" => column.column_type == ColumnType::TimestampTz,
-        _ => false,
-    };
-    let has_value = schema.input_columns().any(|column| column.name == "value");
-    has_value && !schema.is_table() && schema.input_columns().all(is_known)
+pub fn micros(ms: i64) -> Option<i64> {
+    chrono::DateTime::from_timestamp_millis(ms).map(|time| time.timestamp_micros())
 }
 
-fn headers_type() -> ColumnType {
-    let key = Column::new("key", ColumnType::Text, true);
-    let value = Column::new("value", ColumnType::Bytes, true);
-    ColumnType::List(Box::new(ColumnType::Struct(vec![key, value])))
-}
-
-/// Converts records to the columns that a raw stream takes.
+/// Converts records to the columns that a raw stream takes. A time without [`micros`] is null.
 pub fn rows(schema: &StreamSchema, records: &[Record]) -> Result<RecordBatch> {
     let column = |name: &str| -> ArrayRef {
         let records = records.iter();
@@ -50,12 +36,13 @@ pub fn rows(schema: &StreamSchema, records: &[Record]) -> Result<RecordBatch> {
             "value" => Arc::new(BinaryArray::from_iter(records.map(|it| it.value.as_deref()))),
             "headers" => Arc::new(headers(records.as_slice())),
             _ => {
-                let micros = records.map(|it| it.timestamp.map(|ms| ms.saturating_mul(1_000)));
+                let micros = records.map(|it| it.timestamp.and_then(micros));
                 Arc::new(TimestampMicrosecondArray::from_iter(micros).with_timezone(UTC))
             }
         }
     };
-    let columns = schema.input_columns().map(|it| (&it.name, column(&it.name), true));
+    let parts = schema.input_columns().filter(|column| column.is_record_part());
+    let columns = parts.map(|it| (&it.name, column(&it.name), true));
     Ok(RecordBatch::try_from_iter_with_nullable(columns)?)
 }
 

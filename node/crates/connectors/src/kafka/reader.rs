@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
-use rdkafka::message::{BorrowedMessage, Headers};
+use rdkafka::message::BorrowedMessage;
 use rdkafka::{Message, Offset, TopicPartitionList};
 
-use super::Record;
 use super::client::{self, Detached, REQUEST_TIMEOUT, Reports};
+use super::{Record, native};
 use crate::guard::Guard;
 use crate::{ConnectorError, Connectors, Result, Settings, blocking};
 
@@ -55,7 +55,7 @@ impl Connectors {
             .set("queued.max.messages.kbytes", "16384")
             .set("fetch.max.bytes", "16777216")
             .set("fetch.queue.backoff.ms", "10");
-        let consumer = config.create_with_context(reports.clone());
+        let consumer = client::tune(&mut config, settings)?.create_with_context(reports.clone());
         let consumer = Arc::new(Detached::new(consumer.map_err(|error| reports.error(&error))?));
         Ok(Reader { consumer, reports, guard: self.guard.clone(), topic: topic.to_owned() })
     }
@@ -86,6 +86,18 @@ impl Reader {
             ),
             Some(Err(code)) => Err(ConnectorError::Unavailable(format!("\"{topic}\": {code}"))),
         }
+    }
+
+    /// Returns 63 bits of the topic's id, which changes when the topic is created again. Brokers
+    /// before Kafka 2.8 have none.
+    pub async fn topic_id(&self) -> Result<Option<u64>> {
+        self.call(|consumer, topic| {
+            // The broker that has just responded is alive, which the controller need not be.
+            let broker = consumer.fetch_metadata(Some(topic), REQUEST_TIMEOUT)?.orig_broker_id();
+            let [high, low] = native::topic_id(consumer.client(), broker, topic)?;
+            Ok(Some((high ^ low).cast_unsigned() >> 1).filter(|id| *id != 0))
+        })
+        .await
     }
 
     /// Returns the offsets that a partition holds.
@@ -156,12 +168,11 @@ fn is_retried(error: &KafkaError) -> bool {
 
 fn owned(message: &BorrowedMessage<'_>) -> Record {
     let copied = |bytes: Option<&[u8]>| bytes.map(Bytes::copy_from_slice);
-    let headers = message.headers().into_iter().flat_map(Headers::iter);
     Record {
         offset: message.offset(),
         timestamp: message.timestamp().to_millis(),
         key: copied(message.key()),
         value: copied(message.payload()),
-        headers: headers.map(|header| (header.key.to_owned(), copied(header.value))).collect(),
+        headers: native::headers(message),
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rdkafka::error::RDKafkaErrorCode::{MessageBatchTooLarge, MessageSizeTooLarge};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
 
@@ -11,6 +12,9 @@ use crate::{Connectors, Result, Settings};
 
 /// The time within which a record must be acknowledged.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The largest record. It must fit the producer's queue.
+const RECORD_BYTES_MAX: usize = 16_000_000;
 
 /// A producer for one topic. Dropping it discards the records that it has not sent.
 pub struct Writer {
@@ -28,26 +32,52 @@ impl Connectors {
             .set("enable.idempotence", "true")
             .set("partitioner", "murmur2_random")
             .set("compression.type", "lz4")
+            // The topic's limit decides. `batch.size` still keeps batches of small records at 1 MB.
+            .set("message.max.bytes", RECORD_BYTES_MAX.to_string())
             .set("queue.buffering.max.kbytes", "16384")
             .set("message.timeout.ms", DELIVERY_TIMEOUT.as_millis().to_string());
-        let producer = config.create_with_context(reports.clone());
+        let producer = client::tune(&mut config, settings)?.create_with_context(reports.clone());
         let producer = Detached::new(producer.map_err(|error| reports.error(&error))?);
         Ok(Writer { producer, reports, topic: topic.to_owned() })
     }
 }
 
 impl Writer {
-    /// Sends records in any order, and waits until all are acknowledged.
-    pub async fn write(&self, records: &[Record]) -> Result<()> {
-        let sends = records.iter().map(|record| {
-            let mut sent = FutureRecord::<[u8], [u8]>::to(&self.topic);
-            (sent.key, sent.payload) = (record.key.as_deref(), record.value.as_deref());
-            let headers = record.headers.iter().fold(OwnedHeaders::new(), |all, (key, value)| {
-                all.insert(Header { key, value: value.as_deref() })
-            });
-            self.producer.send(sent.headers(headers), DELIVERY_TIMEOUT)
+    /// Sends records in any order, and waits until all are acknowledged. Returns those that are too
+    /// large for the topic.
+    pub async fn write<'a>(&self, records: &'a [Record]) -> Result<Vec<&'a Record>> {
+        let mut too_large = Vec::new();
+        let mut groups = vec![Vec::from_iter(records)];
+        // A broker refuses a whole batch, so the records at fault are found by halving.
+        while let Some(group) = groups.pop() {
+            let sends = Vec::from_iter(group.iter().map(|record| self.send(record)));
+            let outcomes = futures::future::try_join_all(sends).await?;
+            let refused = Vec::from_iter(outcomes.into_iter().flatten());
+            if group.len() == 1 || refused.is_empty() {
+                too_large.extend(refused);
+            } else {
+                groups.extend(refused.chunks(refused.len().div_ceil(2)).map(<[_]>::to_vec));
+            }
+        }
+        Ok(too_large)
+    }
+
+    /// Sends one record, and returns it if it or its batch is too large.
+    async fn send<'a>(&self, record: &'a Record) -> Result<Option<&'a Record>> {
+        if RECORD_BYTES_MAX < record.byte_count() {
+            return Ok(Some(record));
+        }
+        let mut sent = FutureRecord::<[u8], [u8]>::to(&self.topic);
+        sent.key = record.key.as_deref();
+        sent.payload = record.value.as_deref();
+        let headers = record.headers.iter().fold(OwnedHeaders::new(), |all, (key, value)| {
+            all.insert(Header { key, value: value.as_deref() })
         });
-        let sent = futures::future::try_join_all(Vec::from_iter(sends)).await;
-        sent.map(drop).map_err(|(error, _)| self.reports.error(&error))
+        let outcome = self.producer.send(sent.headers(headers), DELIVERY_TIMEOUT).await;
+        let Err((error, _)) = outcome else { return Ok(None) };
+        match error.rdkafka_error_code() {
+            Some(MessageSizeTooLarge | MessageBatchTooLarge) => Ok(Some(record)),
+            _ => Err(self.reports.error(&error)),
+        }
     }
 }

@@ -33,6 +33,8 @@ pub const METADATA_BYTES_MAX: usize = 1 << 20;
 pub enum GroupError {
     /// The group has no such member, which must join as a new one.
     UnknownMember,
+    /// A newer member has the same instance id. This one must not join again.
+    Fenced,
     /// The request belongs to another generation.
     IllegalGeneration,
     /// The member must join again.
@@ -102,8 +104,8 @@ pub struct Joined {
     pub protocol: String,
     /// The id of the member that computes the assignments.
     pub leader: String,
-    /// For the leader, each member's id and subscription.
-    pub subscriptions: Vec<(String, Bytes)>,
+    /// For the leader, all members.
+    pub members: Vec<Member>,
 }
 
 /// One consumer group.
@@ -158,10 +160,24 @@ impl Group {
         self.seats.iter().map(|seat| (&seat.member, &seat.assignment))
     }
 
+    /// Returns the id of the member that has an instance id.
+    #[must_use]
+    pub fn member_of_instance(&self, instance: &str) -> Option<&str> {
+        let found = self.seats.iter().find(|seat| seat.member.instance == instance);
+        found.filter(|_| !instance.is_empty()).map(|seat| seat.member.id.as_str())
+    }
+
+    /// Refuses the request of a static member that another has replaced (KIP-345).
+    pub fn check_instance(&self, id: &str, instance: &str) -> Result<(), GroupError> {
+        let is_replaced = self.member_of_instance(instance).is_some_and(|present| present != id);
+        if is_replaced { Err(GroupError::Fenced) } else { Ok(()) }
+    }
+
     /// Adds or updates a member and starts a rebalance. [`Group::joined`] has the outcome.
     pub fn join(&mut self, member: Member, is_new: bool, now: Duration) -> Result<(), GroupError> {
         self.expire(now);
         if !is_new {
+            self.check_instance(&member.id, &member.instance)?;
             self.heard(&member.id, now)?;
         }
         let others = || self.members().map(|(it, _)| it).filter(|it| !member.replaces(it));
@@ -194,10 +210,8 @@ impl Group {
         }
         let (protocol, leader) = (self.protocol.clone(), self.seats[0].member.id.clone());
         let told = self.members().filter(|_| id == leader);
-        let subscriptions = told
-            .map(|(it, _)| (it.id.clone(), it.subscription(&protocol).cloned().unwrap_or_default()))
-            .collect();
-        Ok(Some(Joined { generation: self.generation, protocol, leader, subscriptions }))
+        let members = told.map(|(member, _)| member.clone()).collect();
+        Ok(Some(Joined { generation: self.generation, protocol, leader, members }))
     }
 
     /// Takes the leader's assignments, and returns the member's own once they have come.

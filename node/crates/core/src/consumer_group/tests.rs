@@ -44,7 +44,7 @@ fn a_new_member_waits_until_the_others_have_joined_again() {
 
     let [a, b] = ["a", "b"].map(|id| group.joined(id, at(2)).unwrap().unwrap());
     assert_eq!((b.generation, b.protocol.as_str(), b.leader.as_str()), (2, "range", "a"));
-    assert_eq!((a.subscriptions.len(), b.subscriptions.len()), (2, 0));
+    assert_eq!((a.members.len(), b.members.len()), (2, 0));
     assert_eq!(group.sync(("b", 2), &assigned(&["b"]), at(3)), Ok(None));
     assert_eq!(group.check_commit(("b", 2), at(3)), Err(GroupError::Rebalancing));
     assert_eq!(group.sync(("a", 2), &assigned(&["a", "b"]), at(3)), Ok(Some("A".into())));
@@ -89,7 +89,10 @@ fn a_restarted_instance_replaces_its_former_self() {
     for id in ["a", "b"] {
         group.join(Member { instance: "i".into(), ..member(id, &["range"]) }, true, at(0)).unwrap();
     }
-    assert_eq!(group.joined("b", at(0)).unwrap().unwrap().subscriptions.len(), 1);
+    assert_eq!(group.joined("b", at(0)).unwrap().unwrap().members.len(), 1);
+    let former = Member { instance: "i".into(), ..member("a", &["range"]) };
+    assert_eq!(group.join(former, false, at(0)), Err(GroupError::Fenced));
+    assert_eq!(group.check_instance("b", "i"), Ok(()));
     assert_eq!(group.leave("a", at(0)), Err(GroupError::UnknownMember));
 }
 

@@ -143,6 +143,9 @@ impl Meta {
         if old.name != new.name && self.streams.contains_key(&new.name) {
             return Some(MetaOutcome::StreamExists { name: new.name.clone() });
         }
+        if let Some(refusal) = self.refuse_topic(new, &old.name) {
+            return Some(refusal);
+        }
         let unmet = unmet_goal(new, &self.members).filter(|_| old.replicas != new.replicas);
         unmet.map(|reason| MetaOutcome::GoalUnsatisfiable { reason })
     }

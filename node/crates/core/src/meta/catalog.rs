@@ -258,6 +258,9 @@ impl Meta {
             (true, false) => return MetaOutcome::StreamExists { name },
             (false, _) => {}
         }
+        if let Some(refusal) = self.refuse_topic(&definition, &name) {
+            return refusal;
+        }
         if let Some(reason) = unmet_goal(&definition, &self.members) {
             return MetaOutcome::GoalUnsatisfiable { reason };
         }

@@ -84,6 +84,10 @@ impl Meta {
         Arc::make_mut(&mut self.access).rename_table(&dropped.key(), &name);
         let mut stream = dropped.stream;
         Arc::make_mut(&mut stream).definition.name.clone_from(&name);
+        if self.refuse_topic(&stream.definition, &name).is_some() {
+            // The topic was created again, and stays with its new stream.
+            Arc::make_mut(&mut stream).definition.schema.forget_topic_name();
+        }
         self.streams.insert(name, Arc::clone(&stream));
         MetaOutcome::StreamUndropped(stream)
     }

@@ -72,6 +72,7 @@ mod schema_codec;
 mod schemas;
 mod stored_plans;
 mod tier;
+pub mod topics;
 pub mod version;
 pub mod view_codec;
 pub mod view_placement;

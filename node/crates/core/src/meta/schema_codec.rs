@@ -4,7 +4,8 @@
 //!
 //! ```text
 //! schema:    column list, if the schema is plain; otherwise
-//!            0 u32 | format u8 = 1 | column list | options of each column | policy | history
+//!            0 u32 | 4 u8 and topic, if the topic has options
+//!            | format u8 = 1 | column list | options of each column | policy | history
 //!            | table, in format 2 | deleted events, in format 3
 //! column:    name text | nullable flag | type
 //! type:      tag u8, then numeric: precision u8, scale u8; list: type; struct: column list
@@ -15,6 +16,8 @@
 //! history:   version u32 | for each column: stored name text, missing value: optional bytes
 //!            | dropped names: list of text | former stream names: list of text
 //! table:     for each column: key flag | history in seconds u64 | indexes: list of index
+//! topic:     name: optional text | 0 by the columns, 1 raw, 2 typed
+//!            | settings: list of (name text | value text)
 //! ```
 //!
 //! A column list is never empty, so its count tells the two forms apart.
@@ -26,6 +29,7 @@ use bytes::Bytes;
 
 use crate::codec::{Malformed, Reader, Writer};
 use crate::index::{decode_indexes, encode_indexes};
+use crate::schema::topic::{TopicFormat, TopicOptions};
 use crate::schema::{
     Column, ColumnOptions, ColumnType, Computed, DeletedEvents, EpochUnit, HIDDEN_COLUMNS, History,
     InputPolicy, InvalidSchema, StoredColumn, StreamSchema, TableOptions, UnknownFields,
@@ -38,6 +42,7 @@ pub const TYPE_DEPTH_MAX: usize = 32;
 const FORMAT: u8 = 1;
 const FORMAT_TABLE: u8 = 2;
 const FORMAT_DELETED: u8 = 3;
+const FORMAT_TOPIC: u8 = 4;
 
 const COLUMN_BYTES_MIN: usize = 6;
 
@@ -65,6 +70,10 @@ pub(super) fn encode_schema(writer: &mut Writer, schema: &StreamSchema) {
         return encode_columns(writer, schema.columns());
     }
     writer.count(0);
+    if *schema.topic() != TopicOptions::default() {
+        writer.u8(FORMAT_TOPIC);
+        encode_topic(writer, schema.topic());
+    }
     let of_stream = if schema.deleted().is_empty() { FORMAT } else { FORMAT_DELETED };
     writer.u8(if schema.is_table() { FORMAT_TABLE } else { of_stream });
     encode_columns(writer, schema.columns());
@@ -91,9 +100,15 @@ pub(super) fn decode_schema(
     if !columns.is_empty() {
         return StreamSchema::new(columns).map_err(invalid);
     }
+    let mut format = reader.u8();
+    let mut topic = TopicOptions::default();
+    if matches!(format, Ok(FORMAT_TOPIC)) {
+        topic = decode_topic(reader).map_err(|_| invalid(InvalidSchema::Empty))?;
+        format = reader.u8();
+    }
     // Releases that know only the plain form skip a command without columns, so no such command
     // may stop a replica.
-    let Ok(format @ (FORMAT | FORMAT_TABLE | FORMAT_DELETED)) = reader.u8() else {
+    let Ok(format @ (FORMAT | FORMAT_TABLE | FORMAT_DELETED)) = format else {
         return Err(invalid(InvalidSchema::Empty));
     };
     let mut columns = decode_columns(reader, 0)?;
@@ -113,7 +128,32 @@ pub(super) fn decode_schema(
         table = Some(TableOptions { history, indexes: decode_indexes(reader)? });
     }
     let schema = StreamSchema::new(columns).and_then(|it| it.with_input(input)?.with_table(table));
-    Ok(schema.map_err(invalid)?.with_history(history))
+    schema.map_err(invalid)?.with_history(history).with_topic(topic).map_err(invalid)
+}
+
+fn encode_topic(writer: &mut Writer, topic: &TopicOptions) {
+    writer.flag(topic.name.is_some());
+    topic.name.iter().for_each(|name| writer.text(name));
+    writer.u8(match topic.format {
+        None => 0,
+        Some(TopicFormat::Raw) => 1,
+        Some(TopicFormat::Typed) => 2,
+    });
+    writer.count(topic.settings.len());
+    for (name, value) in &topic.settings {
+        writer.text(name);
+        writer.text(value);
+    }
+}
+
+fn decode_topic(reader: &mut Reader<'_>) -> Result<TopicOptions, Malformed> {
+    let name = if reader.flag()? { Some(reader.text()?.to_owned()) } else { None };
+    let format = tag(reader, 2, "format of a topic")?.checked_sub(1);
+    let format = format.map(|index| TopicFormat::ALL[usize::from(index)]);
+    let settings = (0..reader.count(8)?)
+        .map(|_| Ok((reader.text()?.to_owned(), reader.text()?.to_owned())))
+        .collect::<Result<_, Malformed>>()?;
+    Ok(TopicOptions { name, format, settings })
 }
 
 fn encode_options(writer: &mut Writer, options: &ColumnOptions) {

@@ -17,6 +17,7 @@ use super::foreign::{ForeignChange, ForeignCommand};
 use super::names::{PUBLIC, split_table_name};
 use super::rename::RenameView;
 use super::tier::TierChange;
+use crate::schema::topic::TopicOptions;
 use crate::view::Dialect;
 
 /// The version of a new cluster.
@@ -88,6 +89,12 @@ pub const SCHEMA_SOURCES: u32 = 11;
 /// From this version on, sources and sinks are spread over the nodes. Before, the leader of the
 /// meta group runs them all.
 pub const SPREAD_LINKS: u32 = 11;
+
+/// From this version on, a stream can declare the name, format and settings of its Kafka topic.
+pub const TOPIC_OPTIONS: u32 = 11;
+
+/// From this version on, a partition lets a Kafka producer that it has forgotten resume.
+pub const RESUMED_PRODUCERS: u32 = 11;
 
 /// From this version on, a sink can post to a web address.
 const WEBHOOKS: u32 = 11;
@@ -216,6 +223,12 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         && definition.options.change_log.is_some()
     {
         return ("create view with a history", CHANGE_LOGS);
+    }
+    if let MetaCommand::AlterStream(AlterStream { definition, .. })
+    | MetaCommand::CreateStream { definition, .. } = command
+        && *definition.schema.topic() != TopicOptions::default()
+    {
+        return ("store the name or format of a Kafka topic", TOPIC_OPTIONS);
     }
     if has_local_retention(command) {
         return ("set local_retention", FEDERATION);

@@ -177,12 +177,16 @@ impl Producers {
     pub fn check(&mut self, stamp: &ProducerSequence, now: Time) -> SequenceCheck {
         self.forget_if_idle(stamp.producer, now);
         let Some(known) = self.by_id.get_mut(&stamp.producer) else {
+            if stamp.producer.is_kafka() && stamp.epoch == kafka_sequence::RESUMED {
+                return SequenceCheck::Next;
+            }
             return match stamp.sequence {
                 Sequence(0) => SequenceCheck::Next,
                 Sequence(_) => SequenceCheck::OutOfSequence { expected: Sequence(0) },
             };
         };
         if stamp.producer.is_kafka() {
+            known.epoch = known.epoch.max(stamp.epoch);
             return kafka_sequence::check(known, stamp);
         }
         if stamp.epoch < known.epoch {

@@ -82,7 +82,7 @@ impl StreamSchema {
     /// Returns the next version of the schema, with one change. The change's index must be that of
     /// a column.
     pub fn altered(&self, change: SchemaChange) -> Result<StreamSchema, InvalidChange> {
-        let StreamSchema { mut columns, mut input, mut history, mut table } = self.clone();
+        let StreamSchema { mut columns, mut input, mut history, mut table, .. } = self.clone();
         history.version = history.version.saturating_add(1);
         match change {
             SchemaChange::AddColumn { column, missing_value } => {
@@ -106,6 +106,9 @@ impl StreamSchema {
                 }
             }
             SchemaChange::RenameColumn(index, name) => {
+                if self.is_raw() && columns[index].is_record_part() {
+                    return Err(InvalidSchema::NotRaw.into());
+                }
                 let former = std::mem::replace(&mut columns[index].name, name.clone());
                 if input.unknown_fields == (UnknownFields::Keep { column: former.clone() }) {
                     input.unknown_fields = UnknownFields::Keep { column: name.clone() };
@@ -142,7 +145,8 @@ impl StreamSchema {
                 change.apply_to(&mut table.as_mut().ok_or(InvalidSchema::NoTable)?.indexes);
             }
         }
-        Ok(StreamSchema::new(columns)?.with_input(input)?.with_table(table)?.with_history(history))
+        let schema = StreamSchema::new(columns)?.with_input(input)?.with_table(table)?;
+        schema.with_history(history).keeping_topic(self)
     }
 }
 

@@ -4,6 +4,7 @@ mod alter;
 mod deleted;
 mod options;
 pub mod table;
+pub mod topic;
 
 use bytes::Bytes;
 
@@ -11,6 +12,7 @@ pub use self::alter::{FORMER_NAMES_MAX, InvalidChange, SchemaChange};
 pub use self::deleted::{DELETED_RANGES_MAX, DeletedEvents, OffsetSet};
 pub use self::options::{ColumnOptions, Computed, EpochUnit, InputPolicy, UnknownFields};
 pub use self::table::TableOptions;
+use self::topic::{TOPIC_NAME_RULE, TopicOptions};
 
 /// The type of a column. The SQL name of each is its PostgreSQL name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +87,7 @@ pub struct StreamSchema {
     input: InputPolicy,
     history: History,
     table: Option<TableOptions>,
+    topic: TopicOptions,
 }
 
 /// What `ALTER STREAM` and `DELETE` have left behind, which readers and old producers need.
@@ -157,6 +160,15 @@ pub enum InvalidSchema {
     /// The schema has only some of the parts of a table.
     #[error("a table needs a primary key, and its system columns cannot change")]
     NoTable,
+    /// The name of the topic is invalid.
+    #[error("{TOPIC_NAME_RULE}")]
+    TopicName,
+    /// A raw stream would lose a part of its records.
+    #[error(
+        "a raw Kafka topic is a stream with the column value BYTEA, and the columns of its records \
+         keep their names; to give up that format, first SET (topic_format = 'typed')"
+    )]
+    NotRaw,
     /// Precision or scale out of range.
     #[error(
         "column \"{name}\": NUMERIC({precision}, {scale}) needs 1 <= precision <= 38 and scale <= precision"
@@ -194,7 +206,8 @@ impl StreamSchema {
             |column: &Column| StoredColumn { name: column.name.clone(), missing_value: None };
         let history =
             History { stored: columns.iter().map(stored).collect(), ..History::default() };
-        Ok(StreamSchema { columns, input: InputPolicy::default(), history, table: None })
+        let topic = TopicOptions::default();
+        Ok(StreamSchema { columns, input: InputPolicy::default(), history, table: None, topic })
     }
 
     /// Returns the schema with another input policy.
@@ -244,6 +257,7 @@ impl StreamSchema {
     /// Returns true if the schema consists of names, types and nullability alone.
     pub fn is_plain(&self) -> bool {
         self.version() == 0
+            && self.topic == TopicOptions::default()
             && self.input == InputPolicy::default()
             && self.columns.iter().all(|column| column.options == ColumnOptions::default())
     }

@@ -29,6 +29,7 @@ mod schemas;
 mod scripts;
 mod stored_plans;
 mod timeline;
+mod topics;
 mod transactions;
 
 use std::error::Error;

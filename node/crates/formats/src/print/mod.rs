@@ -142,6 +142,15 @@ pub fn to_text(format: Format, schema: &SchemaRef, batches: &[RecordBatch]) -> i
     String::from_utf8(out).map_err(|error| io::Error::other(error.to_string()))
 }
 
+/// Formats rows as the values of Kafka records: NDJSON in which NaN and the infinities are strings.
+pub fn to_record_values(rows: &RecordBatch) -> Result<Vec<u8>, ArrowError> {
+    let builder = values::json().with_encoder_factory(Arc::new(values::RecordEncoders));
+    let mut writer = builder.build::<_, LineDelimited>(Vec::new());
+    writer.write(&values::with_intervals(rows)?)?;
+    writer.finish()?;
+    Ok(writer.into_inner())
+}
+
 fn io_error(error: ArrowError) -> io::Error {
     match error {
         ArrowError::IoError(_, inner) => inner,

@@ -9,14 +9,18 @@ use std::sync::{Arc, LazyLock};
 use alluvium_core::schema::ColumnType;
 use arrow::array::{Array, ArrayAccessor, ArrayRef, AsArray, RecordBatch, StringArray};
 use arrow::compute::{CastOptions, cast_with_options};
-use arrow::datatypes::{DataType, Field, FieldRef, IntervalUnit, Schema};
+use arrow::datatypes::{
+    DataType, Field, FieldRef, Float32Type, Float64Type, IntervalUnit, Schema, TimeUnit,
+    TimestampMicrosecondType,
+};
 use arrow::error::ArrowError;
 use arrow::json::writer::{
     Encoder, EncoderFactory, EncoderOptions, NullableEncoder, WriterBuilder, make_encoder,
 };
+use arrow::temporal_conversions::timestamp_us_to_datetime;
 
 use crate::columns::column_type_of_field;
-use crate::rows::is_json;
+use crate::rows::{Datum, is_json};
 
 /// Arrow's default encoders.
 static DEFAULT_ENCODERS: LazyLock<EncoderOptions> = LazyLock::new(EncoderOptions::default);
@@ -121,9 +125,61 @@ impl EncoderFactory for AppendableEncoders {
             DataType::Utf8View if holds_json(field) => {
                 Box::new(Json { values: array.as_string_view(), as_text: as_text()? })
             }
+            DataType::Timestamp(TimeUnit::Microsecond, _) => {
+                let times = array.as_primitive::<TimestampMicrosecondType>();
+                // Arrow would write its error message, without escapes.
+                let special = |row| {
+                    let micros = times.value(row);
+                    let text = if micros < 0 { "-infinity" } else { "infinity" };
+                    timestamp_us_to_datetime(micros).is_none().then(|| Datum::Text(text.into()))
+                };
+                Box::new(SpecialValues { special, usual: as_text()? })
+            }
             _ => return Ok(None),
         };
         Ok(Some(NullableEncoder::new(encoder, array.nulls().cloned())))
+    }
+}
+
+/// Like [`AppendableEncoders`], with strings instead of nulls for NaN and the infinities.
+#[derive(Debug)]
+pub(super) struct RecordEncoders;
+
+impl EncoderFactory for RecordEncoders {
+    fn make_default_encoder<'a>(
+        &self,
+        field: &'a FieldRef,
+        array: &'a dyn Array,
+        options: &'a EncoderOptions,
+    ) -> Result<Option<NullableEncoder<'a>>, ArrowError> {
+        if !matches!(array.data_type(), DataType::Float32 | DataType::Float64) {
+            return AppendableEncoders.make_default_encoder(field, array, options);
+        }
+        let special = move |row| {
+            let value = match array.as_primitive_opt::<Float64Type>() {
+                Some(doubles) => doubles.value(row),
+                None => array.as_primitive::<Float32Type>().value(row).into(),
+            };
+            (!value.is_finite()).then_some(Datum::Double(value))
+        };
+        let usual = make_encoder(field, array, &DEFAULT_ENCODERS)?;
+        let encoder = Box::new(SpecialValues { special, usual });
+        Ok(Some(NullableEncoder::new(encoder, array.nulls().cloned())))
+    }
+}
+
+/// Writes the value that `special` returns for a row, and leaves the other rows to Arrow.
+struct SpecialValues<'a, F> {
+    special: F,
+    usual: NullableEncoder<'a>,
+}
+
+impl<F: Fn(usize) -> Option<Datum>> Encoder for SpecialValues<'_, F> {
+    fn encode(&mut self, row: usize, out: &mut Vec<u8>) {
+        match (self.special)(row) {
+            Some(value) => out.extend_from_slice(value.to_string().as_bytes()),
+            None => self.usual.encode(row, out),
+        }
     }
 }
 

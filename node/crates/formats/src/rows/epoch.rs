@@ -25,7 +25,7 @@ use crate::zone::Zone;
 pub(super) const DAYS: Range<i64> = -719_162..2_932_897;
 
 /// The same years in microseconds.
-const MICROS: Range<i64> = DAYS.start * MICROS_PER_DAY..DAYS.end * MICROS_PER_DAY;
+pub(super) const MICROS: Range<i64> = DAYS.start * MICROS_PER_DAY..DAYS.end * MICROS_PER_DAY;
 
 /// The reason a text or a number is not a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,9 @@ pub(super) fn of_integer(number: i64, unit: Option<EpochUnit>, zone: Zone) -> Re
     if MICROS.contains(&micros) { Ok(micros) } else { Err(BadTime::OutOfRange(unit)) }
 }
 
-fn unit_of(number: i64) -> EpochUnit {
+/// Returns the unit that the magnitude of a number implies.
+#[must_use]
+pub fn unit_of(number: i64) -> EpochUnit {
     match number.unsigned_abs() {
         0..100_000_000_000 => EpochUnit::Seconds,
         100_000_000_000..100_000_000_000_000 => EpochUnit::Milliseconds,

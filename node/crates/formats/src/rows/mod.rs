@@ -20,6 +20,7 @@ mod cells;
 mod checksum;
 pub mod conform;
 mod datetime;
+mod datum;
 pub mod dead_letters;
 mod epoch;
 mod error;
@@ -50,9 +51,12 @@ pub use self::cast::convert;
 pub use self::cells::{BadValue, parse_texts, parse_texts_or_null};
 pub use self::checksum::Checksum;
 pub use self::conform::conform;
+pub use self::datum::{Datum, Members};
+pub use self::epoch::unit_of as epoch_unit_of;
 pub use self::error::InvalidRows;
 pub use self::intake::{
-    Compute, Intake, Omitted, Sifted, is_direct, new_columns_of_batch, new_columns_of_json,
+    Compute, Intake, Omitted, Sifted, is_direct, new_columns_of_batch, new_columns_of_datums,
+    new_columns_of_json,
 };
 pub use self::interval::interval;
 pub use self::ipc::{MessageValidator, decode_ipc, decode_ipc_joined, read_ipc, read_parted_ipc};

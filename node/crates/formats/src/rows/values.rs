@@ -13,12 +13,14 @@ use arrow::datatypes::{
 };
 
 use super::datetime;
+use super::datum::Datum;
 use super::epoch::BadTime;
 use super::interval::interval;
 use super::number::{self, BadNumber};
 use super::style::ValueStyle;
 use super::text;
 use super::value_error::{ValueError, ValueErrorKind};
+use crate::calendar::MICROS_PER_DAY;
 use crate::columns::log_type;
 use crate::uuid::{TEXT_BYTES, Uuid};
 use crate::zone::Zone;
@@ -211,6 +213,40 @@ impl Values {
     #[inline(never)]
     fn push_time_number(&mut self, digits: &str) -> Pushed {
         self.push_text(digits, &ValueStyle::STANDARD)
+    }
+
+    /// Appends a value that needs no conversion, and returns false for any other.
+    pub fn push_datum(&mut self, datum: &Datum) -> Pushed<bool> {
+        let count = datum.count();
+        let out_of_range =
+            || ValueError::value(0, format!("{datum} is out of range for the column"));
+        let micros = || datum.micros().ok_or_else(out_of_range);
+        match (self, datum, count) {
+            (Values::Boolean(values), Datum::Boolean(value), _) => values.append_value(*value),
+            (Values::Real(values), Datum::Real(value), _) => values.append_value(*value),
+            (Values::Double(values), Datum::Double(value), _) => values.append_value(*value),
+            (Values::Bytes(values), Datum::Bytes(bytes), _) => values.append_value(bytes),
+            (values, Datum::Text(text), _) => values.push_text(text, &ValueStyle::STANDARD)?,
+            (Values::BigInt(values), _, Some(count)) => values.append_value(count),
+            (Values::Integer(values), _, Some(count)) => {
+                values.append_value(count.try_into().map_err(|_| out_of_range())?);
+            }
+            (Values::Date { values, .. }, Datum::Date(_), _) => {
+                values.append_value((micros()? / MICROS_PER_DAY) as i32);
+            }
+            (Values::Time(values), Datum::Time(..), _) => values.append_value(micros()?),
+            (
+                Values::Timestamp { values, .. },
+                Datum::Timestamp(..) | Datum::TimestampTz(..),
+                _,
+            ) => {
+                values.append_value(micros()?);
+            }
+            (_, Datum::Integer(_), _) | (_, _, None) => return Ok(false),
+            // The JSON of a time that is out of range is a number, whose unit would be guessed.
+            (_, _, Some(_)) => return micros().map(|_| false),
+        }
+        Ok(true)
     }
 
     /// Appends a boolean.

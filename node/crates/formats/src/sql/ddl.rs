@@ -28,6 +28,9 @@ pub fn create_stream(definition: &StreamDefinition) -> String {
     let event_time = definition.event_time.map(|place| text_of(&columns[place].name));
     let retention = definition.retention.map(|kept| text_of(&retention_text(Some(kept))));
     let survive = (definition.survive != Survive::Node).then(|| text_of(definition.survive.name()));
+    let topic = definition.schema.topic();
+    let settings =
+        Some(crate::topic_settings::text(&topic.settings)).filter(|text| !text.is_empty());
     let options = [
         ("event_time", event_time),
         ("partitions", Some(definition.partitions.to_string())),
@@ -40,6 +43,9 @@ pub fn create_stream(definition: &StreamDefinition) -> String {
         ("replicas", Some(definition.replicas.to_string())),
         ("survive", survive),
         ("locality", locality_text(definition).map(|text| text_of(&text))),
+        ("topic", topic.name.as_deref().map(text_of)),
+        ("topic_format", topic.format.map(|format| text_of(format.name()))),
+        ("topic_settings", settings.as_deref().map(text_of)),
     ];
     text + &with(&[options.as_slice(), &input_options(definition.schema.input())].concat())
 }

@@ -215,6 +215,7 @@ fn streams(catalog: &StreamCatalog, partitions: &[PartitionRow]) -> Result<Recor
         .add("dead_letters", maybe_text(definitions().map(|it| dead_letters(it, catalog))))
         .add("dropped_columns", text_lists(schemas().map(|schema| schema.dropped_names())))
         .add("former_names", text_lists(schemas().map(|schema| schema.former_stream_names())))
+        .add("topic", maybe_text(schemas().map(|schema| schema.topic().name.clone())))
         .build()
 }
 

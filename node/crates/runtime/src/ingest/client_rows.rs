@@ -1,5 +1,7 @@
 //! Rows as they arrive, and their conversion to a stream's log schema.
 
+use std::sync::Arc;
+
 use alluvium_formats::rows::{self, InvalidRows};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -14,6 +16,8 @@ pub enum ClientRows {
     ArrowIpc(Bytes),
     /// JSON objects.
     Json(Bytes),
+    /// Records that a schema has typed. Some may be JSON objects.
+    Datums(Arc<[rows::Datum]>),
     /// Arrow columns whose values have not been validated.
     Columns(RecordBatch),
     /// Columns that this node has converted, possibly for an earlier definition of the stream.
@@ -26,6 +30,7 @@ impl ClientRows {
     pub fn byte_count(&self) -> usize {
         match self {
             ClientRows::ArrowIpc(bytes) | ClientRows::Json(bytes) => bytes.len(),
+            ClientRows::Datums(records) => records.iter().map(rows::Datum::byte_count).sum(),
             ClientRows::Columns(batch) | ClientRows::Rows(batch) => rows::own_bytes(batch),
         }
     }
@@ -42,6 +47,7 @@ impl ClientRows {
             }
             ClientRows::Json(_)
             | ClientRows::ArrowIpc(_)
+            | ClientRows::Datums(_)
             | ClientRows::Columns(_)
             | ClientRows::Rows(_) => None,
         }
@@ -53,6 +59,7 @@ impl ClientRows {
         match self {
             ClientRows::ArrowIpc(bytes) => rows::decode_ipc(schema, log, bytes.clone()),
             ClientRows::Json(bytes) => rows::decode_json(schema, log, bytes),
+            ClientRows::Datums(records) => Ok(rows::Intake::new(schema).datums(records)?.batch),
             ClientRows::Rows(batch) if batch.schema_ref() == log => Ok(batch.clone()),
             ClientRows::Columns(batch) | ClientRows::Rows(batch) => {
                 rows::conform(log, schema, batch.clone())

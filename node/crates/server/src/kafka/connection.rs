@@ -34,7 +34,7 @@ use super::login::Login;
 use super::refusal::{Refusal, code, message};
 use super::request::{self, Request, SUPPORTED};
 use super::topics::Topics;
-use super::{groups, offsets, produce};
+use super::{cluster, configs, groups, offsets, produce};
 
 /// The largest request, before and after login.
 const LOGIN_BYTES_MAX: usize = 16 << 10;
@@ -193,7 +193,10 @@ impl Connection {
             Request::Metadata(it) => reply(header, topics.metadata(it, version)).await,
             Request::CreateTopics(it) => reply(header, topics.create_all(it)).await,
             Request::DeleteTopics(it) => reply(header, topics.delete_all(it)).await,
-            Request::DescribeConfigs(it) => reply(header, topics.describe_configs(it)).await,
+            Request::DescribeConfigs(it) => reply(header, configs::describe(topics, it)).await,
+            Request::IncrementalAlterConfigs(it) => reply(header, configs::alter(topics, it)).await,
+            Request::DescribeCluster(it) => encode(header, &cluster::describe(topics, &it)),
+            Request::DescribeLogDirs(it) => reply(header, cluster::log_dirs(topics, it)).await,
             Request::Fetch(it) => reply(header, self.cursors.fetch(topics, it)).await,
             Request::ListOffsets(it) => reply(header, fetch::list_offsets(topics, it)).await,
             Request::FindCoordinator(it) => reply(header, groups::find(context, it)).await,
@@ -204,6 +207,7 @@ impl Connection {
             Request::DescribeGroups(it) => reply(header, groups::describe(context, it)).await,
             Request::OffsetCommit(it) => reply(header, offsets::commit(context, it)).await,
             Request::OffsetFetch(it) => reply(header, offsets::fetch(context, it)).await,
+            Request::OffsetDelete(it) => reply(header, offsets::delete(context, it)).await,
             Request::ListGroups(it) => reply(header, offsets::list_groups(context, it)).await,
             Request::DeleteGroups(it) => reply(header, offsets::delete_groups(context, it)).await,
             Request::ApiVersions(_) | Request::SaslHandshake(_) | Request::SaslAuthenticate(_) => {

@@ -111,6 +111,16 @@ impl Coordinator {
         self.groups.lock().keys().filter(|[it, _]| *it == owner).map(|[_, it]| it.clone()).collect()
     }
 
+    /// Looks at a group without loading it. One that has sent no request to this node is empty.
+    pub async fn peek<T>(&self, caller: &Caller, name: &str, look: fn(&Group) -> T) -> T {
+        let key = [caller.owner().unwrap_or_default(), name.to_owned()];
+        let loaded = self.groups.lock().get(&key).cloned();
+        match loaded {
+            Some(entry) => look(&entry.lock().await.group),
+            None => look(&Group::default()),
+        }
+    }
+
     /// Removes the silent members of groups that get no requests, and forgets empty groups.
     pub fn sweep(self: &Arc<Self>) {
         if self.check_here().is_err() {

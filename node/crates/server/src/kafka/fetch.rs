@@ -12,9 +12,10 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_connectors::kafka::{Record, raw};
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::schema::ColumnType::{Date, Timestamp, TimestampTz};
 use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::columns::{APPENDED_AT, OFFSET, UTC};
-use alluvium_formats::print::{Format, to_text};
+use alluvium_formats::print::to_record_values;
 use alluvium_formats::sql::ddl;
 use alluvium_query::SqlError;
 use alluvium_query::host::Freshness;
@@ -206,9 +207,11 @@ impl Cursor {
 /// Returns the column that holds the timestamps of records, where it is not null.
 fn time_column(definition: &StreamDefinition) -> &str {
     let schema = &definition.schema;
-    let index =
-        if raw::is_raw(schema) { schema.position("timestamp") } else { definition.event_time };
-    index.map_or(APPENDED_AT, |index| &schema.columns()[index].name)
+    let index = if schema.is_raw() { schema.position("timestamp") } else { definition.event_time };
+    let column = index.map(|index| &schema.columns()[index]);
+    let column =
+        column.filter(|column| matches!(column.column_type, Date | Timestamp | TimestampTz));
+    column.map_or(APPENDED_AT, |column| &column.name)
 }
 
 fn records_of(
@@ -226,13 +229,12 @@ fn records_of(
         Record { offset, timestamp, ..Record::default() }
     });
     let mut records: Vec<Record> = records.collect();
-    if raw::is_raw(&definition.schema) {
+    if definition.schema.is_raw() {
         raw::fill(&mut records, rows);
         return Ok(records);
     }
     let rows = rows.project(&Vec::from_iter(0..definition.schema.columns().len()))?;
-    let text = to_text(Format::NdJson, &rows.schema(), &[rows]);
-    let text = Bytes::from(text.map_err(|error| SqlError::internal(error.to_string()))?);
+    let text = Bytes::from(to_record_values(&rows)?);
     for (record, line) in records.iter_mut().zip(text.split(|byte| *byte == b'\n')) {
         record.value = Some(text.slice_ref(line));
     }

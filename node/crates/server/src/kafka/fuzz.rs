@@ -45,7 +45,29 @@ fn requests() -> Vec<Vec<u8>> {
         m::offset_commit_request::OffsetCommitRequestTopic::default().with_partitions(two());
     let asked =
         m::offset_fetch_request::OffsetFetchRequestTopic::default().with_partition_indexes(two());
+    let altered = m::incremental_alter_configs_request::AlterConfigsResource::default();
+    let altered =
+        m::IncrementalAlterConfigsRequest::default().with_resources(vec![
+            altered
+                .with_configs(two());
+            2
+        ]);
+    let deleted =
+        m::offset_delete_request::OffsetDeleteRequestTopic::default().with_partitions(two());
+    let sized =
+        m::describe_log_dirs_request::DescribableLogDirTopic::default().with_partitions(two());
     let all = [
+        frames(ApiKey::IncrementalAlterConfigs, &altered),
+        frames(
+            ApiKey::OffsetDelete,
+            &m::OffsetDeleteRequest::default().with_topics(vec![deleted; 2]),
+        ),
+        frames(
+            ApiKey::DescribeLogDirs,
+            &m::DescribeLogDirsRequest::default().with_topics(Some(vec![sized; 2])),
+        ),
+        frames(ApiKey::LeaveGroup, &m::LeaveGroupRequest::default()),
+        frames(ApiKey::ListGroups, &m::ListGroupsRequest::default()),
         frames(ApiKey::ApiVersions, &m::ApiVersionsRequest::default()),
         frames(ApiKey::SaslAuthenticate, &m::SaslAuthenticateRequest::default()),
         frames(ApiKey::Metadata, &m::MetadataRequest::default().with_topics(Some(two()))),
@@ -131,8 +153,8 @@ fn kafka_records() {
     for seed in &seeds {
         assert_eq!(records::decode(&seed.clone().into()).unwrap().records, records);
     }
-    // The allowance is for the limits of a batch and of its headers.
-    let target = Target::new("kafka_records", env!("CARGO_MANIFEST_DIR")).heap(64, 80 << 20);
+    // The allowance is for the limits of a batch, of its headers and of a window of zstd.
+    let target = Target::new("kafka_records", env!("CARGO_MANIFEST_DIR")).heap(64, 160 << 20);
     target.run(seeds, |input| {
         let mut input = input.to_vec();
         if 61 <= input.len() {

@@ -4,20 +4,22 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use alluvium_base::clock;
-use alluvium_core::consumer_group::{Group, Member, Phase};
+use alluvium_core::consumer_group::{Group, GroupError, Member, Phase};
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
+use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{
     BrokerId, DescribeGroupsRequest, DescribeGroupsResponse, FindCoordinatorRequest,
     FindCoordinatorResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
     JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, RequestHeader, SyncGroupRequest,
     SyncGroupResponse,
 };
+use kafka_protocol::protocol::StrBytes;
 
 use super::brokers::broker_id;
 use super::coordinator::Coordinator;
-use super::refusal::{Refusal, code, message};
+use super::refusal::{Refusal, Result, code, message};
 use super::topics::Topics;
 
 /// The session timeouts that a member may ask for, in milliseconds.
@@ -63,9 +65,10 @@ pub(super) async fn join(
     // A copy does not keep the whole request in memory.
     let protocols =
         request.protocols.iter().map(|it| (it.name.to_string(), it.metadata.to_vec().into()));
+    let instance = request.group_instance_id.as_deref().unwrap_or_default();
     let member = Member {
         id: id.clone(),
-        instance: request.group_instance_id.as_deref().unwrap_or_default().into(),
+        instance: instance.into(),
         client_id: header.client_id.as_deref().unwrap_or_default().into(),
         client_host: topics.by.client.map(|it| it.ip().to_string()).unwrap_or_default(),
         session_timeout: time(request.session_timeout_ms),
@@ -78,17 +81,24 @@ pub(super) async fn join(
             return Err(Refusal::new(Code::InvalidSessionTimeout, "it must be 1 s to 30 min"));
         }
         coordinator.apply(group, |group, now| group.join(member, is_new, now)).await?;
-        coordinator.wait(group, |group, now| group.joined(&id, now)).await
+        let step = |group: &mut Group, now| {
+            group.check_instance(&id, instance)?;
+            group.joined(&id, now)
+        };
+        coordinator.wait(group, step).await
     };
     let joined = joined.await;
     let response = JoinGroupResponse::default().with_error_code(code(&joined));
     let Ok(joined) = joined else { return response.with_member_id(request.member_id) };
-    let members = joined.subscriptions.into_iter().map(|(id, subscription)| {
-        JoinGroupResponseMember::default().with_member_id(id.into()).with_metadata(subscription)
+    let members = joined.members.iter().map(|member| {
+        JoinGroupResponseMember::default()
+            .with_member_id(member.id.clone().into())
+            .with_group_instance_id(instance_of(member))
+            .with_metadata(member.subscription(&joined.protocol).cloned().unwrap_or_default())
     });
     response
         .with_generation_id(joined.generation)
-        .with_protocol_name(Some(joined.protocol.into()))
+        .with_protocol_name(Some(joined.protocol.clone().into()))
         .with_leader(joined.leader.into())
         .with_member_id(id.into())
         .with_members(members.collect())
@@ -104,7 +114,11 @@ pub(super) async fn sync(
     let assignments = Vec::from_iter(
         assignments.map(|it| (it.member_id.to_string(), it.assignment.to_vec().into())),
     );
-    let own = coordinator.wait(group, |group, now| group.sync(member, &assignments, now)).await;
+    let step = |group: &mut Group, now| {
+        group.check_instance(member.0, request.group_instance_id.as_deref().unwrap_or_default())?;
+        group.sync(member, &assignments, now)
+    };
+    let own = coordinator.wait(group, step).await;
     SyncGroupResponse::default()
         .with_error_code(code(&own))
         .with_assignment(own.unwrap_or_default())
@@ -116,7 +130,11 @@ pub(super) async fn heartbeat(
 ) -> HeartbeatResponse {
     let (group, member) =
         ((&topics.by.caller, &**request.group_id), (&*request.member_id, request.generation_id));
-    let heard = coordinator.apply(group, |group, now| group.heartbeat(member, now)).await;
+    let step = |group: &mut Group, now| {
+        group.check_instance(member.0, request.group_instance_id.as_deref().unwrap_or_default())?;
+        group.heartbeat(member, now)
+    };
+    let heard = coordinator.apply(group, step).await;
     HeartbeatResponse::default().with_error_code(code(&heard))
 }
 
@@ -125,8 +143,33 @@ pub(super) async fn leave(
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
     let group = (&topics.by.caller, &**request.group_id);
-    let left = coordinator.apply(group, |group, now| group.leave(&request.member_id, now)).await;
-    LeaveGroupResponse::default().with_error_code(code(&left))
+    let step = |group: &mut Group, now| {
+        // Before version 3, a request has no list.
+        if request.members.is_empty() {
+            group.leave(&request.member_id, now)?;
+        }
+        let members = request.members.iter().map(|member| {
+            let instance = member.group_instance_id.as_deref().unwrap_or_default();
+            let left = remove(group, &member.member_id, instance, now);
+            MemberResponse::default()
+                .with_member_id(member.member_id.clone())
+                .with_group_instance_id(member.group_instance_id.clone())
+                .with_error_code(code(&left))
+        });
+        Ok(members.collect())
+    };
+    let left = coordinator.apply(group, step).await.map(|(members, _)| members);
+    LeaveGroupResponse::default()
+        .with_error_code(code(&left))
+        .with_members(left.unwrap_or_default())
+}
+
+/// Removes a member. An administrator names a static one by its instance id alone.
+fn remove(group: &mut Group, id: &str, instance: &str, now: Duration) -> Result<()> {
+    let id = if id.is_empty() { group.member_of_instance(instance) } else { Some(id) };
+    let id = id.ok_or(GroupError::UnknownMember)?.to_owned();
+    group.check_instance(&id, instance)?;
+    Ok(group.leave(&id, now)?)
 }
 
 pub(super) async fn describe(
@@ -135,24 +178,45 @@ pub(super) async fn describe(
 ) -> DescribeGroupsResponse {
     let mut groups = Vec::new();
     for name in std::collections::BTreeSet::from_iter(request.groups) {
-        let found = coordinator.apply((&topics.by.caller, &name), |it, _| Ok(described(it))).await;
+        let found = describe_one((coordinator, topics), &name).await;
         let failed = DescribedGroup::default().with_error_code(code(&found));
-        groups.push(found.map_or(failed, |(group, _)| group).with_group_id(name));
+        groups.push(found.unwrap_or(failed).with_group_id(name));
     }
     DescribeGroupsResponse::default().with_groups(groups)
 }
 
-fn described(group: &Group) -> DescribedGroup {
-    let state = match group.phase() {
+async fn describe_one((coordinator, topics): Context<'_>, name: &str) -> Result<DescribedGroup> {
+    let step = |group: &mut Group, _| Ok(described(group));
+    let (group, entry) = coordinator.apply((&topics.by.caller, name), step).await?;
+    if group.members.is_empty() {
+        let positions = coordinator.consumers().positions(&entry.consumer).await;
+        if positions.map_err(Refusal::of_coordinator)?.is_empty() {
+            return Ok(DescribedGroup::default().with_group_state("Dead".into()));
+        }
+    }
+    Ok(group)
+}
+
+/// Returns Kafka's name for the state of a group.
+pub(super) fn state(group: &Group) -> &'static str {
+    match group.phase() {
         Phase::Empty => "Empty",
         Phase::Joining { .. } => "PreparingRebalance",
         Phase::Syncing { .. } => "CompletingRebalance",
         Phase::Stable => "Stable",
-    };
+    }
+}
+
+fn instance_of(member: &Member) -> Option<StrBytes> {
+    (!member.instance.is_empty()).then(|| member.instance.clone().into())
+}
+
+fn described(group: &Group) -> DescribedGroup {
     let kind = group.members().next().map_or("consumer", |(member, _)| &member.protocol_type);
     let members = group.members().map(|(member, assignment)| {
         DescribedGroupMember::default()
             .with_member_id(member.id.clone().into())
+            .with_group_instance_id(instance_of(member))
             .with_client_id(member.client_id.clone().into())
             .with_client_host(member.client_host.clone().into())
             .with_member_metadata(
@@ -161,7 +225,7 @@ fn described(group: &Group) -> DescribedGroup {
             .with_member_assignment(assignment.clone())
     });
     DescribedGroup::default()
-        .with_group_state(state.into())
+        .with_group_state(state(group).into())
         .with_protocol_type(kind.to_owned().into())
         .with_protocol_data(group.protocol().to_owned().into())
         .with_members(members.collect())

@@ -4,16 +4,20 @@
 //!
 //! | module | requests |
 //! |---|---|
-//! | `topics` | Metadata, CreateTopics, DeleteTopics, DescribeConfigs |
+//! | `topics` | Metadata, CreateTopics, DeleteTopics |
+//! | `configs` | DescribeConfigs, IncrementalAlterConfigs |
+//! | `cluster` | DescribeCluster, DescribeLogDirs |
 //! | `produce` | InitProducerId, Produce |
 //! | `fetch` | Fetch, ListOffsets |
 //! | `groups` | FindCoordinator, JoinGroup, SyncGroup, Heartbeat, LeaveGroup, DescribeGroups |
-//! | `offsets` | OffsetCommit, OffsetFetch, ListGroups, DeleteGroups |
+//! | `offsets` | OffsetCommit, OffsetFetch, OffsetDelete, ListGroups, DeleteGroups |
 //!
 //! Any node serves any partition. The leaders that `brokers` reports only save clients a hop.
 //! `records` encodes batches, and `coordinator` runs the groups of `alluvium_core::consumer_group`.
 
 mod brokers;
+mod cluster;
+mod configs;
 mod connection;
 mod coordinator;
 mod fetch;

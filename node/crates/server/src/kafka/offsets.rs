@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use alluvium_core::consumer_group::Phase;
+use alluvium_core::consumer_group::{Group, Phase};
 use alluvium_core::ids::Offset;
 use alluvium_service::subscription::consumers::{Commit, Consumer};
 use kafka_protocol::ResponseError as Code;
@@ -12,15 +12,19 @@ use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartitio
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
+use kafka_protocol::messages::offset_delete_response::{
+    OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
+};
 use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponsePartition, OffsetFetchResponseTopic,
 };
 use kafka_protocol::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, GroupId, ListGroupsRequest, ListGroupsResponse,
-    OffsetCommitRequest, OffsetCommitResponse, OffsetFetchRequest, OffsetFetchResponse, TopicName,
+    OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
+    OffsetFetchRequest, OffsetFetchResponse, TopicName,
 };
 
-use super::groups::Context;
+use super::groups::{Context, state};
 use super::refusal::{Refusal, Result, code};
 use super::topics::{self, Topics};
 
@@ -41,8 +45,13 @@ pub(super) async fn commit(
     let stored = async {
         let group = (&topics.by.caller, &**request.group_id);
         let member = (&*request.member_id, request.generation_id_or_member_epoch);
+        let step = |group: &mut Group, now| {
+            let instance = request.group_instance_id.as_deref().unwrap_or_default();
+            group.check_instance(member.0, instance)?;
+            group.check_commit(member, now)
+        };
         // The lock keeps the next generation from starting before the offsets are stored.
-        let ((), entry) = coordinator.apply(group, |it, now| it.check_commit(member, now)).await?;
+        let ((), entry) = coordinator.apply(group, step).await?;
         let stored = coordinator.consumers().commit(&entry.consumer, &commits).await;
         stored.map_err(Refusal::of_coordinator)
     };
@@ -121,21 +130,68 @@ pub(super) async fn fetch(
 }
 
 fn committed_partitions(topics: &Topics, stored: &[Commit]) -> Vec<(TopicName, Vec<i32>)> {
-    let streams = topics.node().streams.all();
-    let all = streams.iter().map(|(name, served)| {
+    let all = topics.listed().into_iter().map(|(name, served)| {
         let own = stored.iter().filter(|it| it.stream == served.stream.id);
-        (
-            TopicName(topics.topic_name(name).into()),
-            Vec::from_iter(own.map(|it| it.partition.0.cast_signed())),
-        )
+        (name, Vec::from_iter(own.map(|it| it.partition.0.cast_signed())))
     });
     all.filter(|(_, indexes)| !indexes.is_empty()).collect()
+}
+
+/// Deletes a group's offsets in topics to which no member subscribes.
+pub(super) async fn delete(
+    (coordinator, topics): Context<'_>,
+    request: OffsetDeleteRequest,
+) -> OffsetDeleteResponse {
+    let deleted = async {
+        let name = (&topics.by.caller, &**request.group_id);
+        let (group, entry) = coordinator.apply(name, |group, _| Ok(group.clone())).await?;
+        let consumers = coordinator.consumers();
+        let mut commits =
+            consumers.positions(&entry.consumer).await.map_err(Refusal::of_coordinator)?;
+        if commits.is_empty() && group.phase() == Phase::Empty {
+            return Err(Refusal::new(Code::GroupIdNotFound, "there is no such group"));
+        }
+        let mut places = BTreeSet::new();
+        let mut responses = Vec::new();
+        for topic in &request.topics {
+            let mut served = topics.open_to_read(&topic.name).await;
+            if served.is_ok() && is_subscribed(&group, &topic.name) {
+                served =
+                    Err(Refusal::new(Code::GroupSubscribedToTopic, "a member reads the topic"));
+            }
+            let partitions = topic.partitions.iter().map(|asked| {
+                let place = served.clone().and_then(|served| {
+                    Ok((served.stream.id, topics::partition(&served, asked.partition_index)?))
+                });
+                let response =
+                    OffsetDeleteResponsePartition::default().with_error_code(code(&place));
+                places.extend(place);
+                response.with_partition_index(asked.partition_index)
+            });
+            let response = OffsetDeleteResponseTopic::default().with_name(topic.name.clone());
+            responses.push(response.with_partitions(partitions.collect()));
+        }
+        commits.retain(|commit| places.contains(&(commit.stream, commit.partition)));
+        consumers.delete(&entry.consumer, &commits).await.map_err(Refusal::of_coordinator)?;
+        Ok(responses)
+    };
+    let deleted = deleted.await;
+    OffsetDeleteResponse::default()
+        .with_error_code(code(&deleted))
+        .with_topics(deleted.unwrap_or_default())
+}
+
+/// Returns true if a member's subscription has the topic's name, as a string of the protocol.
+fn is_subscribed(group: &Group, topic: &str) -> bool {
+    let name = [&(topic.len() as u16).to_be_bytes(), topic.as_bytes()].concat();
+    let mut subscriptions = group.members().flat_map(|(member, _)| &member.protocols);
+    subscriptions.any(|(_, bytes)| bytes.windows(name.len()).any(|part| part == name))
 }
 
 /// Lists the client's groups. Clients ask every broker, so only the coordinator has any.
 pub(super) async fn list_groups(
     (coordinator, topics): Context<'_>,
-    _: ListGroupsRequest,
+    request: ListGroupsRequest,
 ) -> ListGroupsResponse {
     if coordinator.consumers().group_table().is_some() && coordinator.check_here().is_err() {
         return ListGroupsResponse::default();
@@ -143,12 +199,17 @@ pub(super) async fn list_groups(
     let stored =
         coordinator.consumers().names(&topics.by.caller).await.map_err(Refusal::of_coordinator);
     let names = stored.iter().flatten().cloned().chain(coordinator.names(&topics.by.caller));
-    let groups = BTreeSet::from_iter(names).into_iter().map(|name| {
-        ListedGroup::default()
-            .with_group_id(GroupId(name.into()))
-            .with_protocol_type("consumer".into())
-    });
-    ListGroupsResponse::default().with_groups(groups.collect()).with_error_code(code(&stored))
+    let names = BTreeSet::from_iter(names);
+    let mut groups = Vec::new();
+    for name in names {
+        let state = coordinator.peek(&topics.by.caller, &name, state).await;
+        let wanted = &request.states_filter;
+        if wanted.is_empty() || wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(state)) {
+            let group = ListedGroup::default().with_group_id(GroupId(name.into()));
+            groups.push(group.with_protocol_type("consumer".into()).with_group_state(state.into()));
+        }
+    }
+    ListGroupsResponse::default().with_groups(groups).with_error_code(code(&stored))
 }
 
 pub(super) async fn delete_groups(

@@ -3,16 +3,18 @@
 //! The batches of a connection reach their partitions in order, and several are in flight at once.
 //! Every value of `acks` gets the same durability.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 
 use alluvium_base::clock;
-use alluvium_connectors::kafka::{Reading, Record, objects, raw};
+use alluvium_connectors::kafka::{Reading, Record, decode, raw};
 use alluvium_core::ids::{PartitionNumber, ProducerId, Sequence, StreamId};
 use alluvium_core::meta::KAFKA;
 use alluvium_core::meta::access::Privilege;
+use alluvium_core::meta::version::RESUMED_PRODUCERS;
 use alluvium_core::partition::ProducerSequence;
+use alluvium_formats::rows::UNPACKED_BYTES_MAX;
 use alluvium_runtime::error::AppendError;
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_runtime::ingest::{AppendAck, ClientRows};
@@ -27,19 +29,25 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::records;
+use super::configs;
+use super::records::{self, Numbering};
 use super::refusal::{Refusal, Result, code, message};
 use super::topics::{self, Topics};
 
-/// The partitions whose latest batch on a connection has failed.
+/// For each partition, the first idempotent batch of a connection that has failed since the last
+/// success.
 #[derive(Clone, Default)]
-pub(super) struct Failures(Arc<Mutex<BTreeSet<(StreamId, PartitionNumber)>>>);
+pub(super) struct Failures(Arc<Mutex<BTreeMap<(StreamId, PartitionNumber), Numbering>>>);
 
 /// A batch as it was sent, and its destination.
 struct Sent {
     served: Arc<ServedStream>,
     partition: PartitionNumber,
     bytes: Bytes,
+    /// The numbers in the batch, once it has been decoded.
+    numbering: Option<Numbering>,
+    /// True once a partition has said that it does not know the producer.
+    resumes: bool,
 }
 
 /// A task that awaits an ack, and so frees the batch's share of the append budget in any case.
@@ -83,10 +91,14 @@ pub(super) async fn submit(
         for data in topic.partition_data {
             let sent = served.clone().and_then(|served| {
                 let partition = topics::partition(&served, data.index)?;
-                Ok(Sent { served, partition, bytes: data.records.unwrap_or_default() })
+                let bytes = data.records.unwrap_or_default();
+                Ok(Sent { served, partition, bytes, numbering: None, resumes: false })
             });
             batches.push(match sent {
-                Ok(sent) => (data.index, Ok((Box::pin(sent.start(topics)).await, sent))),
+                Ok(mut sent) => {
+                    let started = Box::pin(sent.start(topics)).await;
+                    (data.index, Ok((started, sent)))
+                }
                 Err(refusal) => (data.index, Err(refusal)),
             });
         }
@@ -118,8 +130,14 @@ pub(super) fn has_failed(response: &ProduceResponse) -> bool {
 }
 
 impl Sent {
-    async fn start(&self, topics: &Topics) -> Result<InFlight> {
+    async fn start(&mut self, topics: &Topics) -> Result<InFlight> {
         let records::Batch { producer, records } = records::decode(&self.bytes)?;
+        self.numbering = producer;
+        let bytes_max = configs::batch_bytes_max(&self.served.stream.definition);
+        if let Some(limit) = bytes_max.filter(|limit| *limit < self.bytes.len()) {
+            let reason = format!("the topic's max.message.bytes is {limit}");
+            return Err(Refusal::new(Code::MessageTooLarge, reason));
+        }
         let (partition, count) = (self.partition, records.len());
         let stamp = producer.map(|(id, epoch, first)| {
             // The user is a part of the id, so that no one can use up another's sequence numbers.
@@ -127,42 +145,69 @@ impl Sent {
             let producer = ProducerId::of_kafka(xxh3_64(identity.as_bytes()));
             check_version(topics, Code::NotEnoughReplicas)
                 .map(|()| ProducerSequence::of_kafka(producer, first, count as u32))
+                .map(|stamp| if self.resumes { stamp.resuming() } else { stamp })
         });
         let (stamp, rows) = (stamp.transpose()?, self.rows(topics, records).await?);
         let (appends, served) = (Arc::clone(&topics.node().appends), Arc::clone(&self.served));
-        let rows = RecordRows { partition, stamp, rows, count };
+        let rows = RecordRows { partition, stamp, rows };
         let submitted = appends.submit_records(&topics.by, served, rows).await;
         Ok(tokio::spawn(async move { appends.acknowledged(submitted, None).await }))
     }
 
     async fn rows(&self, topics: &Topics, records: Vec<Record>) -> Result<ClientRows> {
         let schema = &self.served.stream.definition.schema;
-        if raw::is_raw(schema) {
+        if schema.is_raw() {
+            let mut times = records.iter().filter_map(|record| record.timestamp);
+            if schema.position("timestamp").is_some() && times.any(|ms| raw::micros(ms).is_none()) {
+                let reason = "the time of a record is out of range; count milliseconds since 1970";
+                return Err(Refusal::new(Code::InvalidTimestamp, reason));
+            }
             let rows = raw::rows(schema, &records).map(ClientRows::Columns);
             return rows.map_err(|error| Refusal::new(Code::InvalidRecord, error));
         }
         let registry = topics.node().connectors.listener_registry.as_ref();
-        let found =
-            objects(&records, Reading { schema, registry, is_debezium: false, isolates: false });
+        let bytes_max = UNPACKED_BYTES_MAX;
+        let reading =
+            Reading { schema, registry, is_debezium: false, keeps_going: false, bytes_max };
+        let found = decode(&records, reading);
         let found = found.await.map_err(|error| Refusal::new(Code::NotEnoughReplicas, error))?;
         match found.bad.first() {
             Some(bad) => Err(bad_record(bad.position, bad).into()),
-            None => Ok(ClientRows::Json(found.json.into())),
+            None if found.record_count < records.len() => {
+                Err(Refusal::new(Code::MessageTooLarge, "the decoded batch has more than 32 MiB"))
+            }
+            None => Ok(ClientRows::Datums(found.rows.into())),
         }
     }
 
     /// Returns the offset of the first record, or -1 if the records went to other partitions.
     async fn finish(
-        &self,
+        mut self,
         topics: &Topics,
         started: Result<InFlight>,
         failures: &Failures,
     ) -> Result<i64> {
         let key = (self.served.stream.id, self.partition);
-        let follows_failure = !failures.0.lock().insert(key);
+        let follows_failure = self.numbering.is_some_and(|own @ (id, epoch, _)| {
+            let mut failures = failures.0.lock();
+            let first = failures.entry(key).or_insert(own);
+            if (first.0, first.1) != (id, epoch) {
+                *first = own;
+            }
+            *first != own
+        });
         let mut outcome = started?.await.unwrap_or(Err(AppendError::Lost));
         // A batch can overtake an earlier one when the owner changes. That one is complete by now.
         if matches!(outcome, Err(AppendError::OutOfSequence { .. })) {
+            outcome = Box::pin(self.start(topics)).await?.await.unwrap_or(Err(AppendError::Lost));
+        }
+        // The producer was idle for a day, or is older than the topic. It goes on at its present
+        // number, unless an earlier batch is still to be sent again.
+        self.resumes =
+            matches!(outcome, Err(AppendError::OutOfSequence { expected: Sequence(0), .. }))
+                && !follows_failure
+                && RESUMED_PRODUCERS <= topics.node().cluster.known().version;
+        if self.resumes {
             outcome = Box::pin(self.start(topics)).await?.await.unwrap_or(Err(AppendError::Lost));
         }
         let ack = outcome.map_err(|error| match error {

@@ -31,14 +31,17 @@ const TRANSACTIONAL_OR_CONTROL: i16 = 0x30;
 /// The start of Snappy in the framing of Java's library, which two version numbers follow.
 const XERIAL: &[u8] = b"\x82SNAPPY\0";
 
-/// The base-2 logarithm of the largest window of zstd, which its decoder allocates.
-const ZSTD_WINDOW_LOG_MAX: u32 = 23;
+/// The base-2 logarithm of the largest window of zstd, which its highest level names. The
+/// decoder reserves that much memory, but touches only as much as it decodes.
+const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+
+/// The id and epoch of an idempotent producer, and the sequence number of a batch's first record.
+pub(super) type Numbering = (i64, i16, u32);
 
 /// A batch that a producer sent.
 #[derive(Debug)]
 pub(super) struct Batch {
-    /// The id and epoch of an idempotent producer, and the sequence number of the first record.
-    pub producer: Option<(i64, i16, u32)>,
+    pub producer: Option<Numbering>,
     /// At least one record. Their offsets count from 0.
     pub records: Vec<Record>,
 }

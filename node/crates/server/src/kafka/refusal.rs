@@ -97,6 +97,7 @@ impl From<GroupError> for Refusal {
     fn from(error: GroupError) -> Refusal {
         let code = match error {
             GroupError::UnknownMember => Code::UnknownMemberId,
+            GroupError::Fenced => Code::FencedInstanceId,
             GroupError::IllegalGeneration => Code::IllegalGeneration,
             GroupError::Rebalancing => Code::RebalanceInProgress,
             GroupError::InconsistentProtocol => Code::InconsistentGroupProtocol,

@@ -1,8 +1,7 @@
 //! The supported requests, and their decoding.
 //!
 //! `kafka-protocol` reserves memory for as many elements as an array claims to have. A request is
-//! therefore first walked by its shape, which proves that the elements are there. The supported
-//! versions are those without compact arrays and tagged fields, which every client still speaks.
+//! therefore first walked by its shape, which proves that the elements are there.
 
 use std::ops::RangeInclusive;
 
@@ -10,8 +9,9 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::{self as m, ApiKey, RequestHeader};
 use kafka_protocol::protocol::Decodable;
+use prost::encoding::decode_varint;
 
-use self::Field::{Array, Blob, Fixed, Since, Text, Until};
+use self::Field::{Array, Blob, Fixed, Since, Tags, Text, Until};
 
 /// The most elements in all arrays of a request. Each takes about 100 bytes once decoded.
 const ELEMENTS_MAX: usize = 100_000;
@@ -23,6 +23,8 @@ enum Field {
     Fixed(usize),
     Text,
     Blob,
+    /// The tagged fields of a flexible version.
+    Tags,
     Array(&'static [Field]),
     /// A field from this version on.
     Since(i16, &'static Field),
@@ -54,7 +56,8 @@ macro_rules! requests {
             match key {
                 $(ApiKey::$name => {
                     const SHAPE: &[Field] = &$shape;
-                    walk(SHAPE, version, &mut &body[..], &mut 0)?;
+                    let is_flexible = 2 <= key.request_header_version(version);
+                    Walk { version, is_flexible, rest: &body[..], elements: 0 }.fields(SHAPE)?;
                     Ok(Request::$name(m::$body::decode(body, version)?))
                 })*
                 _ => bail!("{key:?} is not supported"),
@@ -67,11 +70,15 @@ requests! {
     ApiVersions(ApiVersionsRequest, 0..=3) = [];
     SaslHandshake(SaslHandshakeRequest, 0..=1) = [];
     SaslAuthenticate(SaslAuthenticateRequest, 0..=1) = [];
-    Metadata(MetadataRequest, 0..=8) = [TEXTS];
+    Metadata(MetadataRequest, 0..=10) = [Array(&[Since(10, &Fixed(16)), Text, Since(9, &Tags)])];
+    DescribeCluster(DescribeClusterRequest, 0..=0) = [];
+    DescribeLogDirs(DescribeLogDirsRequest, 1..=1) = [PARTITIONS];
     CreateTopics(CreateTopicsRequest, 2..=4) =
         [Array(&[Text, Fixed(6), Array(&[Fixed(4), NUMBERS]), Array(&[Text, Text])])];
     DeleteTopics(DeleteTopicsRequest, 1..=3) = [TEXTS];
     DescribeConfigs(DescribeConfigsRequest, 1..=3) = [Array(&[Fixed(1), Text, TEXTS])];
+    IncrementalAlterConfigs(IncrementalAlterConfigsRequest, 0..=0) =
+        [Array(&[Fixed(1), Text, Array(&[Text, Fixed(1), Text])])];
     InitProducerId(InitProducerIdRequest, 0..=1) = [];
     // Versions 0 to 2 fail to decode. An older librdkafka compresses only if they are listed.
     Produce(ProduceRequest, 0..=8) = [Text, Fixed(6), Array(&[Text, Array(&[Fixed(4), Blob])])];
@@ -84,12 +91,13 @@ requests! {
         [Text, Fixed(4), Since(1, &Fixed(4)), Text, Since(5, &Text), Text, NAMED_BLOBS];
     SyncGroup(SyncGroupRequest, 0..=3) = [Text, Fixed(4), Text, Since(3, &Text), NAMED_BLOBS];
     Heartbeat(HeartbeatRequest, 0..=3) = [];
-    LeaveGroup(LeaveGroupRequest, 0..=2) = [];
+    LeaveGroup(LeaveGroupRequest, 0..=3) = [Text, Since(3, &Array(&[Text, Text]))];
     DescribeGroups(DescribeGroupsRequest, 0..=4) = [TEXTS];
     OffsetCommit(OffsetCommitRequest, 2..=7) =
         [Text, Fixed(4), Text, Since(7, &Text), Until(4, &Fixed(8)), Array(&[Text, COMMITTED])];
     OffsetFetch(OffsetFetchRequest, 1..=5) = [Text, PARTITIONS];
-    ListGroups(ListGroupsRequest, 0..=2) = [];
+    OffsetDelete(OffsetDeleteRequest, 0..=0) = [Text, PARTITIONS];
+    ListGroups(ListGroupsRequest, 0..=4) = [Since(4, &TEXTS)];
     DeleteGroups(DeleteGroupsRequest, 0..=1) = [TEXTS];
 }
 
@@ -108,27 +116,63 @@ pub(super) fn decode(mut frame: Bytes) -> Result<(RequestHeader, Option<Request>
     Ok((header, Some(decode_body(*key, version, &mut frame)?)))
 }
 
-/// Passes over fields, and counts the elements of their arrays. A negative length means null.
-fn walk(shape: &[Field], version: i16, rest: &mut &[u8], elements: &mut usize) -> Result<()> {
-    let length = |number: i32| usize::try_from(number).unwrap_or(0);
-    for field in shape {
-        let byte_count = match *field {
-            Fixed(byte_count) => byte_count,
-            Text => length(rest.try_get_i16()?.into()),
-            Blob => length(rest.try_get_i32()?),
+/// A pass over the body of a request, which counts the elements of its arrays.
+struct Walk<'a> {
+    version: i16,
+    /// True if lengths are varints.
+    is_flexible: bool,
+    rest: &'a [u8],
+    elements: usize,
+}
+
+impl Walk<'_> {
+    fn fields(&mut self, shape: &[Field]) -> Result<()> {
+        shape.iter().try_for_each(|field| match *field {
+            Fixed(byte_count) => self.skip(byte_count),
+            Text => self.length(2).and_then(|length| self.skip(length)),
+            Blob => self.length(4).and_then(|length| self.skip(length)),
             Array(element) => {
-                let count = length(rest.try_get_i32()?);
-                *elements += count;
-                ensure!(*elements <= ELEMENTS_MAX, "more than {ELEMENTS_MAX} elements");
-                (0..count).try_for_each(|_| walk(element, version, rest, elements)).map(|()| 0)?
+                let count = self.length(4)?;
+                self.repeat(count, |walk| walk.fields(element))
             }
-            Since(first, _) if version < first => 0,
-            Until(last, _) if last < version => 0,
-            Since(_, field) | Until(_, field) => {
-                walk(&[*field], version, rest, elements).map(|()| 0)?
+            Tags => {
+                let count = self.varint()?;
+                self.repeat(count, |walk| {
+                    let _tag = walk.varint()?;
+                    walk.varint().and_then(|length| walk.skip(length))
+                })
             }
-        };
-        rest.split_off(..byte_count).context("the request ends too early")?;
+            Since(first, _) if self.version < first => Ok(()),
+            Until(last, _) if last < self.version => Ok(()),
+            Since(_, field) | Until(_, field) => self.fields(&[*field]),
+        })
     }
-    Ok(())
+
+    fn repeat(&mut self, count: usize, element: impl Fn(&mut Self) -> Result<()>) -> Result<()> {
+        self.elements += count;
+        ensure!(self.elements <= ELEMENTS_MAX, "more than {ELEMENTS_MAX} elements");
+        (0..count).try_for_each(|_| element(self))
+    }
+
+    /// Reads a length, which has `width` bytes unless the version is flexible. Null counts as 0.
+    fn length(&mut self, width: usize) -> Result<usize> {
+        if self.is_flexible {
+            return Ok(self.varint()?.saturating_sub(1));
+        }
+        let length =
+            if width == 2 { self.rest.try_get_i16()?.into() } else { self.rest.try_get_i32()? };
+        Ok(usize::try_from(length).unwrap_or(0))
+    }
+
+    /// Reads a varint. The decoder would stop within one of more than five bytes.
+    fn varint(&mut self) -> Result<usize> {
+        let before = self.rest.len();
+        let number = u32::try_from(decode_varint(&mut self.rest)?)?;
+        ensure!(before - self.rest.len() <= 5, "a number is too long");
+        Ok(number as usize)
+    }
+
+    fn skip(&mut self, byte_count: usize) -> Result<()> {
+        self.rest.split_off(..byte_count).map(drop).context("the request ends too early")
+    }
 }

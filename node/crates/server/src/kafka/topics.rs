@@ -8,8 +8,9 @@ use alluvium_connectors::kafka::{check_topic, raw};
 use alluvium_core::ids::{NodeId, PartitionNumber};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_core::meta::check_table_name;
-use alluvium_formats::rows::BATCH_BYTES_MAX;
+use alluvium_core::meta::version::TOPIC_OPTIONS;
+use alluvium_core::meta::{check_table_name, topics as names};
+use alluvium_core::stream::Stream;
 use alluvium_formats::sql::ddl;
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_service::change_log::{log_of, view_of};
@@ -21,23 +22,18 @@ use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
-use kafka_protocol::messages::describe_configs_response::{
-    DescribeConfigsResourceResult, DescribeConfigsResult,
-};
 use kafka_protocol::messages::metadata_response::{
     MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
 use kafka_protocol::messages::{
     BrokerId, CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
-    DescribeConfigsRequest, DescribeConfigsResponse, MetadataRequest, MetadataResponse, TopicName,
+    MetadataRequest, MetadataResponse, TopicName,
 };
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::brokers::{Address, Brokers, broker_id};
+use super::configs::Settings;
 use super::refusal::{Refusal, Result, code, message};
-
-/// The type of resource, and the source of a setting, that stand for a topic.
-const TOPIC_RESOURCE: i8 = 2;
-const TOPIC_SOURCE: i8 = 1;
 
 /// The topics as one client may use them.
 #[derive(Clone)]
@@ -58,26 +54,54 @@ impl Topics {
         &self.brokers.node
     }
 
-    /// Returns the name of a topic's stream: the same if there is such a stream, and otherwise one
-    /// in lower case with `_` for `.` and `-`.
-    fn stream_name(&self, topic: &str) -> Result<String> {
+    /// Returns the name of a topic's stream or view, as far as this node's catalog knows.
+    fn resolve(&self, topic: &str) -> Option<String> {
+        let is_view = |name: &str| log_of(self.node(), name).is_some();
+        names::resolve(&self.node().streams.catalog(), is_view, topic)
+    }
+
+    /// Returns the name that a topic's stream has, or would get if the topic were created.
+    async fn stream_name(&self, topic: &str) -> Result<String> {
         let invalid = |reason: String| Refusal::new(Code::InvalidTopicException, reason);
         check_topic(topic).map_err(|error| invalid(error.to_string()))?;
-        let mut name = topic.to_owned();
-        if self.node().streams.get(topic).is_none() && log_of(self.node(), topic).is_none() {
-            let prefix = if topic.as_bytes()[0].is_ascii_alphabetic() { "" } else { "topic_" };
-            name = prefix.to_owned() + &topic.to_ascii_lowercase().replace(['.', '-'], "_");
-        }
+        let name = match self.resolve(topic) {
+            Some(name) => name,
+            None => {
+                self.catch_up().await?;
+                self.resolve(topic).unwrap_or_else(|| self.new_stream_name(topic))
+            }
+        };
         check_table_name(&name).map_err(|error| invalid(error.to_string()))?;
         if is_internal(&name) || view_of(self.node(), &name).is_some() {
             return Err(invalid(format!("the name {name} is reserved")));
         }
-        Ok(self.node().streams.present_name(&name).into_owned())
+        Ok(name)
+    }
+
+    fn new_stream_name(&self, topic: &str) -> String {
+        if !self.stores_options() {
+            return names::folded(topic);
+        }
+        let streams = &self.node().streams;
+        let views = self.node().views.catalog();
+        names::new_stream_name(topic, |name| {
+            streams.get(&streams.present_name(name)).is_some() || views.contains_key(name)
+        })
+    }
+
+    fn stores_options(&self) -> bool {
+        TOPIC_OPTIONS <= self.node().cluster.known().version
+    }
+
+    /// Brings this node's catalog up to date.
+    pub async fn catch_up(&self) -> Result<()> {
+        let caught_up = self.node().meta.catch_up().await;
+        caught_up.map_err(|error| Refusal::new(Code::NotLeaderOrFollower, error))
     }
 
     /// Returns a topic's stream if the client has the privilege on it. A denial is audited.
     pub async fn open(&self, topic: &str, privilege: Privilege) -> Result<Arc<ServedStream>> {
-        let name = self.stream_name(topic)?;
+        let name = self.stream_name(topic).await?;
         let allowed = self.node().allowed(&self.by, privilege, &name).await;
         allowed.map_err(|refused| Refusal::new(Code::TopicAuthorizationFailed, refused))?;
         let stream = match log_of(self.node(), &name) {
@@ -87,12 +111,34 @@ impl Topics {
             }
             None => name,
         };
-        Ok(self.node().appends.stream(&stream).await?)
+        let served = self.node().appends.stream(&stream).await?;
+        // Another topic may just have taken the name that this missing one would get.
+        if served.stream.definition.schema.topic().name.as_ref().is_some_and(|own| own != topic) {
+            return Err(Refusal::new(Code::UnknownTopicOrPartition, "there is no such topic"));
+        }
+        Ok(served)
     }
 
-    /// Returns the name under which clients know a stream. A change log has that of its view.
-    pub fn topic_name(&self, stream: &str) -> String {
-        view_of(self.node(), stream).map_or_else(|| stream.into(), |it| it.definition.name.clone())
+    /// Returns the topics that the client may use. A change log has the name of its view.
+    pub fn listed(&self) -> Vec<(TopicName, Arc<ServedStream>)> {
+        let rights = self.node().guard.rights(&self.by.caller);
+        let mut topics = BTreeMap::new();
+        for (stream, served) in self.node().streams.all().iter() {
+            let view = view_of(self.node(), stream);
+            let name = view.as_ref().map_or(stream, |view| &view.definition.name);
+            let may_use = rights.sees(name) || rights.on_table(Privilege::Insert, name).is_ok();
+            let shown = (may_use && !is_internal(name)).then(|| Arc::clone(served));
+            // A declared name hides the stream that merely has that name.
+            if let Some(topic) = &served.stream.definition.schema.topic().name {
+                topics.insert(topic.clone(), shown);
+            } else {
+                topics.entry(name.clone()).or_insert(shown);
+            }
+        }
+        topics
+            .into_iter()
+            .filter_map(|(name, shown)| Some((TopicName(name.into()), shown?)))
+            .collect()
     }
 
     /// Returns true if an opened topic is the change log of a view.
@@ -116,8 +162,9 @@ impl Topics {
     }
 
     /// Like [`Topics::open`], for a client that may read or write, or may create the missing topic.
-    async fn describe(&self, topic: &str) -> Result<Arc<ServedStream>> {
-        let (name, rights) = (self.stream_name(topic)?, self.node().guard.rights(&self.by.caller));
+    pub async fn describe(&self, topic: &str) -> Result<Arc<ServedStream>> {
+        let name = self.stream_name(topic).await?;
+        let rights = self.node().guard.rights(&self.by.caller);
         if log_of(self.node(), &name).is_some() {
             return self.open(topic, Privilege::Select).await;
         }
@@ -143,16 +190,7 @@ impl Topics {
                 }
             }
             None => {
-                let (rights, streams) = (node.guard.rights(&self.by.caller), node.streams.all());
-                let may_use = |name: &str| {
-                    rights.sees(name) || rights.on_table(Privilege::Insert, name).is_ok()
-                };
-                for (stream, served) in streams.iter() {
-                    let name = self.topic_name(stream);
-                    if may_use(&name) && !is_internal(&name) {
-                        found.push((TopicName(name.into()), Ok(Arc::clone(served))));
-                    }
-                }
+                found.extend(self.listed().into_iter().map(|(name, served)| (name, Ok(served))))
             }
         }
         let all = self.brokers.all();
@@ -162,6 +200,8 @@ impl Topics {
         });
         let topics = found.into_iter().map(|(name, served)| {
             let topic = MetadataResponseTopic::default().with_error_code(code(&served));
+            let id = served.as_ref().ok().and_then(|served| topic_id(&served.stream).parse().ok());
+            let topic = topic.with_topic_id(id.unwrap_or_default());
             let partitions = served.map(|served| self.partitions(&all, &served));
             topic.with_name(Some(name)).with_partitions(partitions.unwrap_or_default())
         });
@@ -219,11 +259,22 @@ impl Topics {
     }
 
     async fn create(&self, topic: &CreatableTopic) -> Result<()> {
-        self.run(self.create_statement(topic)?).await
+        let mut sql = self.create_statement(topic).await?;
+        loop {
+            let created = self.run(sql.clone()).await;
+            if code(&created) != Code::TopicAlreadyExists.code() {
+                return created;
+            }
+            // Another topic may have taken the stream's name in the meantime.
+            let tried = std::mem::replace(&mut sql, self.create_statement(topic).await?);
+            if tried == sql {
+                return created;
+            }
+        }
     }
 
     async fn validate(&self, topic: &CreatableTopic) -> Result<()> {
-        self.create_statement(topic)?;
+        self.create_statement(topic).await?;
         match self.describe(&topic.name).await {
             Ok(_) => Err(Refusal::new(Code::TopicAlreadyExists, "the topic exists already")),
             Err(Refusal { code: Code::UnknownTopicOrPartition, .. }) => Ok(()),
@@ -233,24 +284,22 @@ impl Topics {
 
     /// Returns the statement for a raw stream. It has the default number of replicas unless more
     /// are asked for, since `replication_factor=1` is more often a client's habit than a choice.
-    fn create_statement(&self, topic: &CreatableTopic) -> Result<String> {
+    async fn create_statement(&self, topic: &CreatableTopic) -> Result<String> {
         let count = i32::try_from(topic.assignments.len()).unwrap_or(i32::MAX);
         let mut options = format!("partitions = {}", topic.num_partitions.max(count).max(1));
         if 3 < topic.replication_factor {
             options += &format!(", replicas = {}", topic.replication_factor);
         }
-        let setting =
-            |name: &str| topic.configs.iter().find(|it| &*it.name == name)?.value.as_deref();
-        // A compacted topic keeps every key, and keeping everything does that.
-        if let Some(text) =
-            setting("retention.ms").filter(|_| setting("cleanup.policy") != Some("compact"))
-        {
-            let invalid = |_| Refusal::new(Code::InvalidConfig, "retention.ms must be a number");
-            if let Ok(ms) = u64::try_from(text.parse::<i64>().map_err(invalid)?) {
-                options += &format!(", retention = '{} seconds'", ms.div_ceil(1_000).max(1));
-            }
+        let mut settings = Settings::default();
+        for config in &topic.configs {
+            settings.set(&config.name, config.value.as_deref())?;
         }
-        let name = ddl::qualified(&self.stream_name(&topic.name)?);
+        options += &format!(", {}", settings.retention_option());
+        let name = ddl::qualified(&self.stream_name(&topic.name).await?);
+        if self.stores_options() {
+            options +=
+                &format!(", topic = '{}', {}", topic.name.as_str(), settings.others_option());
+        }
         Ok(format!("CREATE STREAM {name} ({}) WITH ({options})", raw::COLUMNS))
     }
 
@@ -258,8 +307,10 @@ impl Topics {
         let mut results = Vec::new();
         for topic in request.topic_names {
             let drop = async {
-                self.run(format!("DROP STREAM {}", ddl::qualified(&self.stream_name(&topic)?)))
-                    .await
+                self.catch_up().await?;
+                self.describe(&topic).await?;
+                let name = ddl::qualified(&self.stream_name(&topic).await?);
+                self.run(format!("DROP STREAM {name}")).await
             };
             let result = DeletableTopicResult::default().with_error_code(code(&drop.await));
             results.push(result.with_name(Some(topic)));
@@ -268,7 +319,7 @@ impl Topics {
     }
 
     /// Runs a statement as the client, so that its privileges, quotas and the audit log apply.
-    async fn run(&self, sql: String) -> Result<()> {
+    pub async fn run(&self, sql: String) -> Result<()> {
         let request = StatementRequest::new(sql, Protocol::Kafka, self.by.clone());
         match self.node().statements.run(request).await {
             Ok(_) => Ok(()),
@@ -276,44 +327,10 @@ impl Topics {
             Err(error) => Err(Refusal::new(Code::RequestTimedOut, error)),
         }
     }
-
-    /// Describes topics. A broker has no settings.
-    pub async fn describe_configs(
-        &self,
-        request: DescribeConfigsRequest,
-    ) -> DescribeConfigsResponse {
-        let mut results = Vec::new();
-        for resource in request.resources {
-            let settings = match resource.resource_type {
-                TOPIC_RESOURCE => {
-                    self.describe(&resource.resource_name).await.map(|it| settings(&it))
-                }
-                _ => Ok(Vec::new()),
-            };
-            let wanted = resource.configuration_keys.unwrap_or_default();
-            let configs = settings.iter().flatten().map(|(name, value)| {
-                let config = DescribeConfigsResourceResult::default().with_name((*name).into());
-                let config = config.with_value(Some(value.clone().into())).with_read_only(true);
-                config.with_config_source(TOPIC_SOURCE)
-            });
-            let configs = configs.filter(|it| wanted.is_empty() || wanted.contains(&it.name));
-            let result = DescribeConfigsResult::default().with_configs(configs.collect());
-            let result =
-                result.with_error_code(code(&settings)).with_error_message(message(&settings));
-            let result = result.with_resource_type(resource.resource_type);
-            results.push(result.with_resource_name(resource.resource_name));
-        }
-        DescribeConfigsResponse::default().with_results(results)
-    }
 }
 
-/// Returns a stream's options under Kafka's names. One that keeps everything is called compacted,
-/// which Kafka Connect requires of its own topics.
-fn settings(served: &ServedStream) -> Vec<(&'static str, String)> {
-    let retention = served.stream.definition.retention;
-    vec![
-        ("cleanup.policy", retention.map_or("compact", |_| "delete").into()),
-        ("retention.ms", retention.map_or("-1".into(), |time| time.as_millis().to_string())),
-        ("max.message.bytes", BATCH_BYTES_MAX.to_string()),
-    ]
+/// Returns the id of a stream's topic, as the hex digits of a UUID.
+fn topic_id(stream: &Stream) -> String {
+    let identity = [stream.id.0.to_le_bytes(), stream.created_at.0.to_le_bytes()];
+    format!("{:032x}", xxh3_128(identity.as_flattened()))
 }

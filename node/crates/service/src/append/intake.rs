@@ -198,6 +198,7 @@ impl AppendService {
             let intake = if keeps_going { intake.keep_going() } else { intake };
             match rows {
                 ClientRows::Json(bytes) => intake.json(&bytes),
+                ClientRows::Datums(records) => intake.datums(&records),
                 ClientRows::ArrowIpc(bytes) => intake.batch(rows::read_ipc(bytes)?),
                 ClientRows::Columns(batch) | ClientRows::Rows(batch) => intake.batch(batch),
             }
@@ -277,6 +278,7 @@ fn ignoring_unknown_fields(schema: StreamSchema) -> StreamSchema {
 fn new_columns(schema: &StreamSchema, rows: &ClientRows) -> Result<Vec<Column>, InvalidRows> {
     Ok(match rows {
         ClientRows::Json(bytes) => rows::new_columns_of_json(schema, bytes),
+        ClientRows::Datums(records) => rows::new_columns_of_datums(schema, records),
         ClientRows::ArrowIpc(bytes) => {
             rows::new_columns_of_batch(schema, &rows::read_ipc(bytes.clone())?)
         }

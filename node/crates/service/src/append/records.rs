@@ -22,10 +22,8 @@ pub struct RecordRows {
     pub partition: PartitionNumber,
     /// The stamp of an idempotent producer.
     pub stamp: Option<ProducerSequence>,
-    /// The rows.
+    /// One row for each record.
     pub rows: ClientRows,
-    /// The number of records.
-    pub count: usize,
 }
 
 impl AppendService {
@@ -35,7 +33,7 @@ impl AppendService {
         &self,
         by: &ClientContext,
         served: Arc<ServedStream>,
-        RecordRows { partition, stamp, rows, count }: RecordRows,
+        RecordRows { partition, stamp, rows }: RecordRows,
     ) -> Submitted {
         let watch = Stopwatch::start();
         let pending = async {
@@ -43,9 +41,6 @@ impl AppendService {
             let (served, sifted) = self.fit(by, served, &Input::from(rows)).await?;
             if let Some(bad) = sifted.bad.first() {
                 return Err(bad_record(bad.position - 1, bad));
-            }
-            if sifted.batch.num_rows() != count {
-                return Err(refusal("the value of a record has more than one JSON object"));
             }
             let (batch, settlement) = self.guard(by, &served, stamp, sifted.batch).await?;
             let split = self.ingest.split_at(served, stamp, batch, partition);

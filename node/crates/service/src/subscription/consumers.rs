@@ -147,10 +147,15 @@ impl<'a> Consumers<'a> {
     /// Forgets a consumer's positions. Returns false if it had none.
     pub async fn forget(self, consumer: &Consumer) -> Result<bool, SqlError> {
         let commits = self.positions(consumer).await?;
+        self.delete(consumer, &commits).await.map(|()| !commits.is_empty())
+    }
+
+    /// Forgets some positions of a consumer.
+    pub async fn delete(self, consumer: &Consumer, commits: &[Commit]) -> Result<(), SqlError> {
         let rows = commits.iter().map(|it| {
             json!({ "stream_id": it.stream.0, "partition_number": it.partition.0, DELETED: true })
         });
-        self.write(POSITIONS, consumer, rows.collect()).await.map(|()| !commits.is_empty())
+        self.write(POSITIONS, consumer, rows.collect()).await
     }
 
     /// Returns the names of the consumers of `caller` that have a position.

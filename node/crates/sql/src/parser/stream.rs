@@ -14,11 +14,12 @@
 use std::time::Duration;
 
 use alluvium_core::meta::{Locality, check_locality, check_producer_name};
+use alluvium_core::schema::topic::TopicFormat;
 use alluvium_core::schema::{Column, ColumnType, InputPolicy, StreamSchema, TableOptions};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition, Survive};
 use alluvium_formats::sql::ddl::UNITS;
 use alluvium_formats::sql::dialect::Sql;
-use alluvium_formats::suggest;
+use alluvium_formats::{suggest, topic_settings};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
@@ -36,8 +37,18 @@ const REPLICAS_MAX: u32 = 9;
 /// The default replication factor: the smallest that survives the loss of a node.
 const REPLICAS_DEFAULT: u32 = 3;
 
-const OPTIONS: [&str; 7] =
-    ["event_time", "partitions", "retention", "replicas", "survive", "locality", "local_retention"];
+const OPTIONS: [&str; 10] = [
+    "event_time",
+    "partitions",
+    "retention",
+    "replicas",
+    "survive",
+    "locality",
+    "local_retention",
+    "topic",
+    "topic_format",
+    "topic_settings",
+];
 
 /// The parts of `CREATE STREAM` apart from the columns.
 #[derive(Debug)]
@@ -397,6 +408,9 @@ pub fn set_option(
             })?;
         }
         "locality" => definition.locality = parse_locality(value)?,
+        "topic" | "topic_format" | "topic_settings" => {
+            set_topic(&mut definition.schema, key, value)?
+        }
         // These depend on one another, so `input_policy` reads them together.
         _ if INPUT_OPTIONS.contains(&key) => {}
         _ => {
@@ -409,6 +423,21 @@ pub fn set_option(
             .with_state(SqlState::InvalidText));
         }
     }
+    Ok(())
+}
+
+fn set_topic(schema: &mut StreamSchema, key: &str, value: &str) -> Result<(), SqlError> {
+    let mut topic = schema.topic().clone();
+    match key {
+        "topic" => topic.name = Some(value.to_owned()).filter(|name| !name.is_empty()),
+        "topic_format" => {
+            let format = TopicFormat::ALL.into_iter().find(|format| format.name() == value);
+            let unknown = || SqlError::invalid("topic_format must be 'raw' or 'typed'");
+            topic.format = Some(format.ok_or_else(unknown)?);
+        }
+        _ => topic.settings = topic_settings::parse(value).map_err(SqlError::invalid)?,
+    }
+    *schema = schema.clone().with_topic(topic)?;
     Ok(())
 }
 

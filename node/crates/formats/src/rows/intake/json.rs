@@ -1,26 +1,26 @@
-//! Reads JSON objects into a draft.
+//! Reads JSON objects and typed records into a draft.
 
 use alluvium_core::schema::{Column, ColumnType, UnknownFields};
 use arrow::array::{RecordBatch, StringArray, new_null_array};
 
 use super::draft::{Draft, nullable_batch};
-use super::rejects::{Rejects, Sent};
+use super::rejects::{Rejects, Row, Sent};
 use super::{Intake, Omitted, is_generated};
 use crate::columns::{log_schema, log_type};
+use crate::rows::datum::{Datum, Quoted};
 use crate::rows::json::parts::members;
-use crate::rows::json::{Object, check_row_count, cut};
+use crate::rows::json::{Object, check_row_count};
 use crate::rows::value_error::ValueError;
 use crate::rows::{InvalidRows, Match, Names};
 
 /// Decodes the fields that the stream has, and treats the others as its policy says.
-pub(super) fn read<'a>(intake: &Intake<'_>, bytes: &'a [u8]) -> Result<Draft<'a>, InvalidRows> {
-    let texts = cut(bytes)?;
-    check_row_count(&log_schema(intake.schema), texts.len())?;
-    let mut rejects = Rejects::new(Sent::Texts(texts.clone()), intake.keeps_going);
+pub(super) fn read<'a>(intake: &Intake<'_>, rows: Vec<Row<'a>>) -> Result<Draft<'a>, InvalidRows> {
+    check_row_count(&log_schema(intake.schema), rows.len())?;
+    let mut rejects = Rejects::new(Sent::Rows(rows.clone()), intake.keeps_going);
     let mut reader = Reader::new(intake);
-    let (mut indices, mut object) = (Vec::with_capacity(texts.len()), reader.object(texts.len()));
-    for (index, text) in texts.iter().enumerate() {
-        match reader.read(&mut object, index, text) {
+    let (mut indices, mut object) = (Vec::with_capacity(rows.len()), reader.object(rows.len()));
+    for (index, row) in rows.iter().enumerate() {
+        match reader.read(&mut object, index, *row) {
             Ok(()) => indices.push(index),
             Err(error) => {
                 rejects.add(index, error)?;
@@ -29,10 +29,10 @@ pub(super) fn read<'a>(intake: &Intake<'_>, bytes: &'a [u8]) -> Result<Draft<'a>
         }
     }
     // A failed row leaves part of its values behind, so the good rows are read once more.
-    if indices.len() < texts.len() {
+    if indices.len() < rows.len() {
         reader.kept.clear();
         object.clear();
-        indices.iter().try_for_each(|&index| reader.read(&mut object, index, texts[index]))?;
+        indices.iter().try_for_each(|&index| reader.read(&mut object, index, rows[index]))?;
     }
     let omitted = object.omitted().map(|(column, rows)| Omitted { column, rows }).collect();
     let mut draft = Draft { batch: finish(intake, object)?, indices, omitted, rejects };
@@ -68,17 +68,29 @@ impl<'a> Reader<'a> {
             .of_stream(schema.dropped_names(), skips_unknown)
     }
 
-    fn read(&mut self, object: &mut Object, index: usize, text: &[u8]) -> Result<(), InvalidRows> {
+    fn read(&mut self, object: &mut Object, index: usize, row: Row<'_>) -> Result<(), InvalidRows> {
         let in_row = |error: Box<ValueError>| error.at_row(index).into_invalid(true);
-        let text = std::str::from_utf8(text);
-        let text = text.map_err(|_| in_row(ValueError::syntax("the text is not UTF-8")))?;
-        let has_unknown = object.read_row(text).map_err(in_row)?;
+        let rendered;
+        let (has_unknown, text) = match row {
+            Row::Text(text) => {
+                let text = std::str::from_utf8(text);
+                let text = text.map_err(|_| in_row(ValueError::syntax("the text is not UTF-8")))?;
+                (object.read_row(text).map_err(in_row)?, text)
+            }
+            Row::Typed(record @ Datum::Record(fields)) => {
+                let is_ignored = self.intake.schema.input().unknown_fields == UnknownFields::Ignore;
+                let has_unknown = object.push(fields).map_err(in_row)? && !is_ignored;
+                rendered = if has_unknown { record.to_string() } else { String::new() };
+                (has_unknown, rendered.as_str())
+            }
+            Row::Typed(_) => return Err(in_row(ValueError::syntax("the value is not a record"))),
+        };
         let unknown = || {
             let members = has_unknown.then(|| members(text)).flatten().into_iter().flatten();
             members.filter(|(name, _)| self.names.find(name) == Match::Unknown)
         };
         if matches!(self.intake.schema.input().unknown_fields, UnknownFields::Keep { .. }) {
-            let texts = unknown().map(|(name, value)| format!("{}:{value}", quoted(&name)));
+            let texts = unknown().map(|(name, value)| format!("{}:{value}", Quoted(&name)));
             let texts: Vec<String> = texts.collect();
             self.kept.push((!texts.is_empty()).then(|| format!("{{{}}}", texts.join(","))));
         } else if self.intake.rejects_unknown()
@@ -89,19 +101,6 @@ impl<'a> Reader<'a> {
         }
         Ok(())
     }
-}
-
-/// Renders a key as a JSON string.
-fn quoted(key: &str) -> String {
-    let mut text = String::from('"');
-    for letter in key.chars() {
-        match letter {
-            '"' | '\\' => text.extend(['\\', letter]),
-            ..' ' => text += &format!("\\u{:04x}", u32::from(letter)),
-            _ => text.push(letter),
-        }
-    }
-    text + "\""
 }
 
 fn finish(intake: &Intake<'_>, mut object: Object) -> Result<RecordBatch, InvalidRows> {

@@ -13,10 +13,12 @@ mod rejects;
 use alluvium_core::schema::{Column, Computed, StreamSchema, UnknownFields};
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 
+use self::rejects::Row;
+use super::json::cut;
 use super::value_error::ValueError;
-use super::{BadRow, InvalidRows};
+use super::{BadRow, Datum, InvalidRows};
 
-pub use self::new_columns::{new_columns_of_batch, new_columns_of_json};
+pub use self::new_columns::{new_columns_of_batch, new_columns_of_datums, new_columns_of_json};
 
 /// Evaluates the defaults and generated columns of one stream.
 pub trait Compute: Send + Sync + std::fmt::Debug {
@@ -87,7 +89,16 @@ impl<'a> Intake<'a> {
 
     /// Reads JSON objects, as [`super::decode_json`] does.
     pub fn json(&self, bytes: &[u8]) -> Result<Sifted, InvalidRows> {
-        json::read(self, bytes)?.complete(self)
+        json::read(self, cut(bytes)?.into_iter().map(Row::Text).collect())?.complete(self)
+    }
+
+    /// Reads rows of which each is a typed record or a JSON object.
+    pub fn datums(&self, rows: &[Datum]) -> Result<Sifted, InvalidRows> {
+        let rows = rows.iter().map(|row| match row {
+            Datum::Json(text) => Row::Text(text.trim_ascii()),
+            typed => Row::Typed(typed),
+        });
+        json::read(self, rows.collect())?.complete(self)
     }
 
     /// Reads Arrow columns, as [`super::conform`] does.

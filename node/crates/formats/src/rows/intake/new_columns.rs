@@ -12,7 +12,7 @@ use crate::names::column_name;
 use crate::rows::bad_row::is_positions;
 use crate::rows::json::cut;
 use crate::rows::json::parts::members;
-use crate::rows::{Match, Names};
+use crate::rows::{Datum, Match, Names};
 
 /// Returns the columns to add for JSON objects, as far as the stream's policy allows. Rows that are
 /// not valid JSON are skipped.
@@ -23,6 +23,25 @@ pub fn new_columns_of_json(schema: &StreamSchema, bytes: &[u8]) -> Vec<Column> {
     for (name, value) in texts.flat_map(members).flatten() {
         if let Some(column_type) = type_of_json(value) {
             proposal.add(&name, column_type);
+        }
+    }
+    proposal.columns
+}
+
+/// Like [`new_columns_of_json`], for typed records.
+#[must_use]
+pub fn new_columns_of_datums(schema: &StreamSchema, rows: &[Datum]) -> Vec<Column> {
+    let mut proposal = Proposal::new(schema);
+    for row in rows {
+        let text = row.to_string();
+        let fields = if let Datum::Record(fields) = row { fields.as_slice() } else { &[] };
+        for (index, (name, value)) in members(text.trim_ascii()).into_iter().flatten().enumerate() {
+            // The JSON of a float that is not finite is a string.
+            if let Some((_, Datum::Real(_) | Datum::Double(_))) = fields.get(index) {
+                proposal.add(&name, ColumnType::Double);
+            } else if let Some(column_type) = type_of_json(value) {
+                proposal.add(&name, column_type);
+            }
         }
     }
     proposal.columns

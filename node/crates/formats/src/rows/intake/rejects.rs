@@ -3,16 +3,23 @@
 use arrow::array::RecordBatch;
 
 use crate::rows::bad_row::{is_positions, positions_of};
-use crate::rows::{BadRow, InvalidRows, to_json};
+use crate::rows::{BadRow, Datum, InvalidRows, to_json};
 
 /// The maximum size of the bad rows of one batch, with their reasons.
 const BAD_BYTES_MAX: usize = 64 << 20;
 
 /// The rows as they were sent.
 pub(super) enum Sent<'a> {
-    /// The text of each row.
-    Texts(Vec<&'a [u8]>),
+    Rows(Vec<Row<'a>>),
     Batch(RecordBatch),
+}
+
+/// One row that names its own columns.
+#[derive(Clone, Copy)]
+pub(super) enum Row<'a> {
+    /// The text of a JSON object.
+    Text(&'a [u8]),
+    Typed(&'a Datum),
 }
 
 /// The bad rows found so far.
@@ -55,7 +62,7 @@ impl<'a> Rejects<'a> {
 
     fn positions(&self) -> Option<(&str, &[u64])> {
         match &self.sent {
-            Sent::Texts(_) => None,
+            Sent::Rows(_) => None,
             Sent::Batch(batch) => positions_of(batch),
         }
     }
@@ -66,7 +73,10 @@ impl<'a> Rejects<'a> {
 
     fn text(&self, index: usize) -> String {
         match &self.sent {
-            Sent::Texts(texts) => String::from_utf8_lossy(texts[index]).into_owned(),
+            Sent::Rows(rows) => match rows[index] {
+                Row::Text(text) => String::from_utf8_lossy(text).into_owned(),
+                Row::Typed(record) => record.to_string(),
+            },
             Sent::Batch(batch) => {
                 let mut row = batch.slice(index, 1);
                 if let Some(at) = batch.schema_ref().fields().iter().position(|it| is_positions(it))

@@ -11,6 +11,7 @@ use super::object::Object;
 use super::scan::{Scanner, check_value};
 use crate::columns::log_type;
 use crate::rows::array::{array_items, has_bounds};
+use crate::rows::datum::Datum;
 use crate::rows::style::ValueStyle;
 use crate::rows::value_error::{ValueError, ValueErrorKind};
 use crate::rows::values::{Values, clip};
@@ -108,6 +109,33 @@ impl ColumnReader {
                 }
             }
         }
+    }
+
+    /// Appends a typed value.
+    pub fn push(&mut self, datum: &Datum) -> Result<(), Box<ValueError>> {
+        if let ColumnReader::Scalar(values) = self
+            && values.push_datum(datum)?
+        {
+            return Ok(());
+        }
+        match (self, datum) {
+            (reader, Datum::Null) => reader.push_null(),
+            (ColumnReader::List { offsets, nulls, items, .. }, Datum::List(list)) => {
+                for (index, item) in list.iter().enumerate() {
+                    items.push(item).map_err(|error| error.item(index))?;
+                }
+                let count = i32::try_from(list.len()).ok();
+                let end = count.and_then(|count| offsets[offsets.len() - 1].checked_add(count));
+                offsets.push(end.expect("a batch is smaller than 2 GiB"));
+                nulls.append_non_null();
+            }
+            (ColumnReader::Struct { nulls, object, .. }, Datum::Record(members)) => {
+                nulls.append_non_null();
+                object.push(members)?;
+            }
+            (reader, _) => reader.read(&mut Scanner::new(datum.to_string().trim_ascii()))?,
+        }
+        Ok(())
     }
 
     /// Parses a string that holds exactly one value. A list may be a JSON array or a PostgreSQL

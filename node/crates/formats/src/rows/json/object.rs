@@ -8,6 +8,7 @@ use arrow::array::{ArrayRef, BooleanArray};
 use super::column::ColumnReader;
 use super::scan::Scanner;
 use crate::rows::conform::unknown;
+use crate::rows::datum::{Datum, Members};
 use crate::rows::names::{Match, Names};
 use crate::rows::value_error::{ValueError, ValueErrorKind};
 
@@ -106,6 +107,21 @@ impl Object {
             true => Ok(self.has_skipped),
             false => Err(scanner.unexpected("the end of the row")),
         }
+    }
+
+    /// Like [`Object::read_row`], for the members of a typed record.
+    pub fn push(&mut self, members: &Members) -> Result<bool, Box<ValueError>> {
+        self.has_skipped = false;
+        let mut key_count = 0;
+        for (key, datum) in members {
+            let Some(index) = self.find(key, key_count)? else { continue };
+            let field = &mut self.columns[index];
+            field.push(datum, self.row_count).map_err(|error| error.inside(&field.column.name))?;
+            key_count += 1;
+        }
+        self.fill()?;
+        self.row_count += 1;
+        Ok(self.has_skipped)
     }
 
     /// Reads one object. After an error, the reader must be cleared or discarded.
@@ -213,6 +229,17 @@ impl Field {
     fn new(column: Column, capacity: usize) -> Field {
         let omitted = matches!(column.options.computed, Some(Computed::Default(_))).then(Vec::new);
         Field { reader: ColumnReader::new(&column, capacity), column, len: 0, omitted }
+    }
+
+    fn push(&mut self, datum: &Datum, row_count: usize) -> Result<(), Box<ValueError>> {
+        if self.len != row_count {
+            return Err(ValueError::new(0, ValueErrorKind::Twice));
+        }
+        if matches!(datum, Datum::Null) && !self.column.nullable {
+            return Err(ValueError::new(0, ValueErrorKind::Null));
+        }
+        self.len += 1;
+        self.reader.push(datum)
     }
 
     #[inline]

@@ -22,7 +22,7 @@ pub(crate) async fn stream_for_topic(
         (Some(Format::Debezium), _) if !schema.is_some_and(|it| it.is_table()) => {
             Some("a table with a PRIMARY KEY")
         }
-        (Some(Format::Raw), Some(schema)) if !raw::is_raw(schema) => Some(raw::COLUMNS),
+        (Some(Format::Raw), Some(schema)) if !schema.is_raw() => Some(raw::COLUMNS),
         _ => None,
     };
     if let Some(needed) = needed {

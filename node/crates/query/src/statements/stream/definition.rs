@@ -1,10 +1,11 @@
-//! Checks the parts of a stream's definition that need the engine: its expressions and its
-//! dead-letter table.
+//! Checks the parts of a stream's definition that need the engine: its expressions, its topic and
+//! its dead-letter table.
 
+use alluvium_core::meta::topics;
 use alluvium_core::schema::{Computed, UnknownFields};
 use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::rows::dead_letters;
-use alluvium_sql::error::SqlError;
+use alluvium_sql::error::{ErrorKind, SqlError};
 
 use crate::computed::ComputedColumns;
 use crate::context::Context;
@@ -18,12 +19,27 @@ pub(crate) async fn prepare_definition(
 ) -> Result<(), SqlError> {
     check_keys(definition, &ComputedColumns::new(&context.base, &definition.schema)?)?;
     check_keep_column(definition)?;
+    check_topic(context, definition)?;
     let table = definition.schema.input().dead_letters.as_ref();
     let known = before.and_then(|before| before.schema.input().dead_letters.as_ref());
     match table.filter(|_| table != known) {
         Some(table) => prepare_dead_letters(context, definition, table).await,
         None => Ok(()),
     }
+}
+
+/// Refuses a topic whose clients reach another stream or view.
+fn check_topic(context: &Context, definition: &StreamDefinition) -> Result<(), SqlError> {
+    let Some(topic) = &definition.schema.topic().name else { return Ok(()) };
+    let (streams, views) = context.host.catalogs();
+    let has_log = |name: &str| {
+        views.get(name).is_some_and(|view| view.current.definition.options.declared_log().is_some())
+    };
+    if topics::resolve(&streams, has_log, topic).is_some_and(|name| name != definition.name) {
+        let reason = format!("topic \"{topic}\" exists already; choose another name");
+        return Err(SqlError::new(ErrorKind::AlreadyExists, reason));
+    }
+    Ok(())
 }
 
 /// Nodes write to the table for every producer, so whoever names it must be allowed to.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use alluvium_connectors::kafka::{Polled, Reader, Record, Writer};
-use alluvium_formats::print::{Format, to_text};
+use alluvium_formats::print::to_record_values;
 use arrow::array::RecordBatch;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
@@ -37,6 +37,8 @@ struct Publisher<'a> {
     keys: HashMap<Bytes, Entry>,
     /// By key, the net number of each value that has come or gone since the last frontier.
     changed: HashMap<Bytes, Vec<(Bytes, i64)>>,
+    /// The keys whose present rows the topic has refused for their size.
+    too_large: BTreeSet<Bytes>,
 }
 
 #[derive(Default)]
@@ -54,7 +56,9 @@ pub(in crate::connector) async fn run(task: &Task, key: Option<&[String]>) -> Re
     task.copying();
     let keys = published(&connectors.kafka_reader(&settings, &topic).await?, &view).await?;
     let (writer, changed) = (connectors.kafka_writer(&settings, &topic).await?, HashMap::new());
-    let mut publisher = Publisher { task, writer, key, counts_rows, has_copies, keys, changed };
+    let too_large = BTreeSet::new();
+    let mut publisher =
+        Publisher { task, writer, key, counts_rows, has_copies, keys, changed, too_large };
     with_changes(task, Begin::Snapshot, Steps::Combined, |messages| publisher.follow(messages))
         .await
 }
@@ -134,10 +138,21 @@ impl Publisher<'_> {
             }
             if let Some((_, frontier)) = frontier {
                 is_snapshot = false;
-                self.task.reached(frontier_text(&frontier), None);
+                self.report(frontier_text(&frontier));
             }
         }
         Ok(())
+    }
+
+    fn report(&self, position: String) {
+        let Some(key) = self.too_large.first() else { return self.task.reached(position, None) };
+        let error = format!(
+            "rows are too large for the topic and were left out; raise its max.message.bytes, then \
+             pause and resume the sink; {} in all, the first with the key {}",
+            self.too_large.len(),
+            String::from_utf8_lossy(key)
+        );
+        self.task.advanced_despite(&error, position, None);
     }
 
     fn add(&mut self, changes: &RecordBatch) -> Result<()> {
@@ -180,6 +195,7 @@ impl Publisher<'_> {
                 }
             };
             if after != before {
+                self.too_large.remove(&key);
                 let headers = vec![(VIEW_HEADER.to_owned(), Some(view.clone()))];
                 records.push(Record { key: Some(key), value, headers, ..Record::default() });
             }
@@ -187,7 +203,9 @@ impl Publisher<'_> {
         for records in records.chunks(IN_FLIGHT_MAX) {
             // A topic knows no epochs, so a former runner has to stop by itself.
             self.task.check_in_charge().await?;
-            self.writer.write(records).await?;
+            let refused = self.writer.write(records).await?;
+            let rows = refused.into_iter().filter(|record| record.value.is_some());
+            self.too_large.extend(rows.filter_map(|record| record.key.clone()));
         }
         Ok(())
     }
@@ -198,7 +216,7 @@ pub(super) fn objects(rows: &RecordBatch) -> Result<Vec<Bytes>> {
     if rows.num_columns() == 0 {
         return Ok(vec![Bytes::from_static(b"{}"); rows.num_rows()]);
     }
-    let text = to_text(Format::NdJson, rows.schema_ref(), std::slice::from_ref(rows));
-    let text = text.map_err(|error| TaskError::Other(error.to_string()))?;
-    Ok(text.lines().map(|line| Bytes::copy_from_slice(line.as_bytes())).collect())
+    let text = to_record_values(rows)?;
+    let lines = text.split(|byte| *byte == b'\n').take(rows.num_rows());
+    Ok(lines.map(Bytes::copy_from_slice).collect())
 }

@@ -3,6 +3,9 @@
 //! Each partition of the topic has its own producer here, whose position is the offset after the
 //! last record of a batch. The rows and the offset are thus stored together. A batch that reached
 //! only some partitions is cut again at the same offset, and sent under the same number.
+//!
+//! Offsets mean nothing in a topic that was created again, so a further producer keeps the topic's
+//! id as its position.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -10,17 +13,19 @@ use std::time::Duration;
 
 use alluvium_base::clock::{self, Stopwatch};
 use alluvium_connectors::kafka::{
-    ConsumeOptions, Format, Polled, Reader, Reading, Record, Registry, objects, offsets_text, raw,
+    ConsumeOptions, Format, Polled, Reader, Reading, Record, Registry, decode, offsets_text, raw,
 };
-use alluvium_formats::rows::BATCH_BYTES_MAX;
+use alluvium_core::schema::StreamSchema;
+use alluvium_formats::rows::{BATCH_BYTES_MAX, UNPACKED_BYTES_MAX};
+use alluvium_runtime::error::AppendError;
 use alluvium_runtime::ingest::ClientRows;
 use futures::future::try_join_all;
 
-use super::writer::{Writer, partition_producer};
+use super::writer::{Writer, partition_producer, topic_producer};
 use crate::append::Input;
 use crate::connector::task::{Result, Task, TaskError};
 
-/// The interval at which new partitions are looked for.
+/// The interval at which new partitions are looked for, and the topic's id is checked.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(3);
 
 struct Source<'a> {
@@ -44,12 +49,16 @@ pub(in crate::connector) async fn run(task: &Task, options: &ConsumeOptions) -> 
     let reader = connectors.kafka_reader(&settings, &task.link.remote.to_string()).await?;
     let source = Source { task, options, reader, registry: connectors.registry_of(&settings)? };
     let (mut feeds, mut behind_since) = (BTreeMap::new(), task.status().behind_since);
+    let mut identity =
+        Writer::open_as(task, &task.link.local, &topic_producer(task.object.id)).await?;
+    identity.settle().await?;
     loop {
         for number in source.reader.partitions().await? {
             if let Entry::Vacant(place) = feeds.entry(number) {
                 place.insert(source.open(number).await?);
             }
         }
+        source.check_topic_id(&mut identity, &feeds).await?;
         let discovered = Stopwatch::start();
         while discovered.elapsed() < DISCOVERY_INTERVAL {
             let polled = source.reader.poll().await?;
@@ -74,6 +83,27 @@ pub(in crate::connector) async fn run(task: &Task, options: &ConsumeOptions) -> 
 }
 
 impl Source<'_> {
+    /// Stores the topic's id, and fails if the source's offsets belong to another.
+    async fn check_topic_id(
+        &self,
+        identity: &mut Writer,
+        feeds: &BTreeMap<i32, Feed>,
+    ) -> Result<()> {
+        let stored = identity.position();
+        let Some(id) = self.reader.topic_id().await?.filter(|id| *id != stored) else {
+            return Ok(());
+        };
+        let has_read =
+            |feed: &Feed| feed.writer.position() != 0 || feed.writer.unfinished().is_some();
+        let has_start = self.options.offsets.values().any(|offset| *offset != 0);
+        if stored != 0 && (has_start || feeds.values().any(has_read)) {
+            let reason = "the topic was created again, so the source's offsets belong to other \
+                          records; drop the source and create it again";
+            return Err(TaskError::Other(reason.into()));
+        }
+        identity.mark(id).await
+    }
+
     /// Fences earlier attempts at a partition, and starts to read where they stopped.
     async fn open(&self, number: i32) -> Result<Feed> {
         let name = partition_producer(self.task.object.id, number);
@@ -103,54 +133,82 @@ impl Source<'_> {
     }
 
     async fn append(&self, feed: &mut Feed) -> Result<()> {
+        let mut count_max = usize::MAX;
         while let Some(last) = feed.records.last() {
             let unfinished = feed.writer.unfinished().map(u64::cast_signed);
-            let mut count = match unfinished {
+            let (count, bytes_max) = match unfinished {
                 Some(end) if last.offset + 1 < end => return Ok(()),
-                Some(end) => feed.records.partition_point(|record| record.offset < end),
-                None => feed.records.len(),
-            };
-            let mut input = self.input(feed.number, &feed.records[..count]).await?;
-            // Avro grows when it becomes JSON.
-            while unfinished.is_none() && 1 < count && BATCH_BYTES_MAX / 2 < input.rows.byte_count()
-            {
-                count /= 2;
-                input = self.input(feed.number, &feed.records[..count]).await?;
-            }
-            let (first, source) = (feed.records[0].offset, input.source.clone());
-            let end = unfinished.unwrap_or_else(|| feed.records[count - 1].offset + 1);
-            feed.writer.append(input, end.cast_unsigned()).await.map_err(|error| {
-                let remedy = "correct the stream's columns, or give it a dead-letter table";
-                match error.is_due_to_data() {
-                    true => TaskError::Other(format!("{source}, from {first}: {error}; {remedy}")),
-                    false => error,
+                Some(end) => {
+                    (feed.records.partition_point(|record| record.offset < end), usize::MAX)
                 }
+                None => (feed.records.len().min(count_max), BATCH_BYTES_MAX / 2),
+            };
+            let (input, count) = self.input(feed.number, &feed.records[..count], bytes_max).await?;
+            let source = input.source.clone();
+            let end = unfinished.unwrap_or_else(|| feed.records[count - 1].offset + 1);
+            let mut appended = feed.writer.append(input, end.cast_unsigned()).await;
+
+            // Some limits refuse a whole batch despite a dead-letter table. Halving ends with
+            // batches that fit, or with the one record that is at fault.
+            if let Err(TaskError::Append(AppendError::Invalid(error))) = &appended
+                && self.task.stream()?.definition.schema.input().dead_letters.is_some()
+            {
+                if count == 1 {
+                    let bad = vec![feed.records[0].as_bad(error.to_string())];
+                    let none = ClientRows::Datums([].into());
+                    let input = Input { bad, source: source.clone(), ..none.into() };
+                    appended = feed.writer.append(input, end.cast_unsigned()).await;
+                } else if unfinished.is_none() {
+                    count_max = count / 2;
+                    continue;
+                }
+            }
+            appended.map_err(|error| {
+                if !error.is_due_to_data() {
+                    return error;
+                }
+                let remedy = "correct the stream's columns, or give it a dead-letter table";
+                let first = feed.records[0].offset;
+                TaskError::Other(format!("{source}, from {first}: {error}; {remedy}"))
             })?;
             feed.records.drain(..count);
+            count_max = count_max.saturating_mul(2);
         }
         Ok(())
     }
 
-    async fn input(&self, number: i32, records: &[Record]) -> Result<Input> {
+    /// Converts records until decoding has made `bytes_max` of them. Also returns their number.
+    async fn input(
+        &self,
+        number: i32,
+        records: &[Record],
+        bytes_max: usize,
+    ) -> Result<(Input, usize)> {
         let stream = self.task.stream()?;
         let schema = &stream.definition.schema;
         let source = format!("topic {}, partition {number}", self.task.link.remote);
         let format = self.options.format.unwrap_or_else(|| Format::of(schema));
-        if format == Format::Raw && !raw::is_raw(schema) {
-            return Err(TaskError::Other(format!(
-                "the stream must have the columns {}",
-                raw::COLUMNS
-            )));
+        if format == Format::Raw {
+            return Ok((Input { source, ..raw_input(schema, records)? }, records.len()));
         }
-        let (rows, positions, bad) = if format == Format::Raw {
-            let offsets = records.iter().map(|record| record.offset.cast_unsigned()).collect();
-            (ClientRows::Columns(raw::rows(schema, records)?), offsets, Vec::new())
-        } else {
-            let (registry, is_debezium) = (self.registry.as_ref(), format == Format::Debezium);
-            let found = objects(records, Reading { schema, registry, is_debezium, isolates: true });
-            let found = found.await?;
-            (ClientRows::Json(found.json.into()), found.offsets, found.bad)
-        };
-        Ok(Input { bad, source, positions, ..rows.into() })
+        let registry = self.registry.as_ref();
+        let is_debezium = format == Format::Debezium;
+        let reading = Reading { schema, registry, is_debezium, keeps_going: true, bytes_max };
+        let found = decode(records, reading).await?;
+        let rows = ClientRows::Datums(found.rows.into());
+        let input = Input { bad: found.bad, source, positions: found.offsets, ..rows.into() };
+        Ok((input, found.record_count))
     }
+}
+
+fn raw_input(schema: &StreamSchema, records: &[Record]) -> Result<Input> {
+    if !schema.is_raw() {
+        return Err(TaskError::Other(format!("the stream must have the columns {}", raw::COLUMNS)));
+    }
+    let fits = |record: &Record| record.byte_count() < UNPACKED_BYTES_MAX;
+    let (good, large): (Vec<_>, Vec<_>) = records.iter().cloned().partition(fits);
+    let bad = large.iter().map(|record| record.as_bad("the record has 32 MiB or more".into()));
+    let positions = good.iter().map(|record| record.offset.cast_unsigned()).collect();
+    let rows = ClientRows::Columns(raw::rows(schema, &good)?);
+    Ok(Input { bad: bad.collect(), positions, ..rows.into() })
 }

@@ -35,6 +35,11 @@ pub(super) fn partition_producer(source: u64, partition: i32) -> String {
     format!("source:{source}:{partition}")
 }
 
+/// Returns the name of the producer whose position is the id of a source's topic.
+pub(super) fn topic_producer(source: u64) -> String {
+    format!("source:{source}:topic")
+}
+
 /// Returns the name of a source's producer for a table that it replicates.
 pub(super) fn table_producer(source: u64, link: &Link, table: StreamId) -> String {
     let [only, _] = producer_names(source);
