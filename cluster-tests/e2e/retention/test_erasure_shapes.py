@@ -1,9 +1,13 @@
 """One customer is erased from dataflows that mix her rows with those of others."""
 
+import shutil
+import signal
 import unittest
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
+
+import psycopg
 
 from federation.servers import Node, once_available, until
 from transactions.cluster import killed, started
@@ -274,4 +278,43 @@ class Copies(ShapeCase):
         for view in ("best", "ranks"):
             audits = [once_available(partial(it.sql, f"AUDIT VIEW {view}")) for it in self.nodes]
             self.assertEqual(len({audit[0][4] for audit in audits}), 1, audits)
+        self.check_disk()
+
+    def test_copies_that_have_erased_without_each_other_converge(self) -> None:
+        totals = f"{DATAFLOW} SELECT item, count(*) FROM orders GROUP BY 1"
+        self.start(node_count=3, best=BEST, totals=totals)
+        first, second, third = self.nodes
+        queries = ("TABLE best", "TABLE totals")
+
+        def read(node: Node) -> list[list[Any]]:
+            return [sorted(once_available(partial(node.sql, query))) for query in queries]
+
+        # The third copy still has Cy's order, and never reads the last one of Ann.
+        third.kill()
+        once_available(partial(self.add, ("fay", 3, 450, 40), (ANN, 3, 1, 40)))
+        self.erase()
+        own = read(first)
+
+        # The first copy is out of reach, and the second is lost.
+        second.kill()
+        first.kill(signal.SIGTERM)
+        for folder in list(second.folder.glob("data/**/state")):
+            shutil.rmtree(folder)
+        for node in (second, third):
+            node.launch()
+        for node in (second, third):
+            node.await_start()
+
+        def has_erased_or_cannot() -> bool:
+            """A node that was declared dead before the others stopped waits for their state."""
+            try:
+                return all(sorted(third.sql(query)) not in own for query in queries)
+            except psycopg.Error as error:
+                return "has missed a DELETE" in str(error)
+
+        until(has_erased_or_cannot)
+        first.launch()
+        first.await_start()
+        until(lambda: self.assertEqual([read(first)] * 2, [read(second), read(third)]))
+        self.check("SELECT customer FROM best WHERE cents > 400", ("bob",), ("fay",))
         self.check_disk()

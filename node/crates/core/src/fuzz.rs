@@ -65,6 +65,7 @@ fn holds() -> [MetaCommand; 4] {
         view: ViewId(1),
         id: CopyId { node: NodeId(1), shard: 0 },
         version: InputVersion::default(),
+        variant: 7,
         positions: [(stream, Frontier([(partition, start)].into()))].into(),
     };
     let confirm = HoldChange::Confirm { stream, partition, serial: 1, start };

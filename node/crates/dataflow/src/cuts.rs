@@ -148,7 +148,9 @@ impl Maintainer<'_> {
             state.change_indexes(&of.plan);
             state.plan = Some(Arc::clone(&of.plan));
             let progress = state.progress.as_mut().ok_or_else(|| changed(&of.view))?;
-            if self.has_passed(&of.plan, progress, pins) || !self.has_erased(&of.view, progress) {
+            if self.has_passed(&of.plan, progress, pins)
+                || !self.has_erased(&of.view, of.plan.shard, progress)
+            {
                 return Ok(None);
             }
             // No view borrows from a fork.

@@ -27,6 +27,7 @@ use crate::copies::blocking;
 use crate::maintainer::{Maintainer, changed};
 use crate::permits::StepKind;
 use crate::ranges::{Pins, Ranges};
+use crate::state::random_token;
 use crate::step_size::StepSize;
 use crate::transfer::Import;
 
@@ -44,11 +45,14 @@ struct Step<'a> {
 }
 
 impl Maintainer<'_> {
-    /// Returns true if a copy with this progress has had all erasures of its view.
+    /// Returns true if a copy with this progress has had all erasures of its view, with the result
+    /// that the catalog has chosen.
     #[must_use]
-    pub fn has_erased(&self, view: &View, progress: &Progress) -> bool {
+    pub fn has_erased(&self, view: &View, shard: u32, progress: &Progress) -> bool {
         let Some(holds) = self.host.holds() else { return true };
-        holds.history(view.id).is_none_or(|history| history.erasures.newest <= progress.erased)
+        holds.history(view.id).is_none_or(|history| {
+            history.erasures.newest <= progress.erased && !progress.is_superseded(history, shard)
+        })
     }
 }
 
@@ -108,6 +112,12 @@ impl Stepper<'_> {
         !progress.usage.is_empty() && progress.erased < history.erasures.forgotten
     }
 
+    /// Returns true if the catalog has chosen another variant of the state than a copy has.
+    pub(crate) fn is_superseded(&self, progress: &Progress) -> bool {
+        let Ok(Some(history)) = self.history() else { return false };
+        progress.is_superseded(&history, self.plan.shard)
+    }
+
     /// Returns true if a copy has yet to read deleted events that leave a trace in its view.
     pub(crate) fn lacks_counted_events(&self, progress: &Progress) -> bool {
         let Ok(Some(history)) = self.history() else { return false };
@@ -125,7 +135,10 @@ impl Stepper<'_> {
     ) -> Result<WriteGuard, SqlError> {
         let eraser = Eraser::new(&self.plan.graph, erasure, self.host.hash_key());
         let eraser = Arc::new(eraser.map_err(SqlError::internal)?);
-        if self.is_positional(&eraser, erasure) && !state.is_fork() {
+        let is_positional = self.is_positional(&eraser, erasure);
+        let lacks_events =
+            state.progress.as_ref().is_some_and(|own| self.lacks_counted_events(own));
+        if is_positional && !state.is_fork() {
             state = self.await_turn(state, erasure, pins).await?;
         }
         if eraser.reads_tables(&self.plan.graph) {
@@ -139,6 +152,9 @@ impl Stepper<'_> {
         let id = erasure.id;
         let finish = move || {
             state.rewrite(&plan, |stored, progress| {
+                if is_positional || lacks_events {
+                    progress.variant = random_token();
+                }
                 Ok((finish_erasure(id, stored, progress)?, ()))
             })?;
             state.status().has_leftovers = true;

@@ -2,7 +2,8 @@
 //! state.
 //!
 //! The holders of a shard are in the order of their nodes. A copy erases by itself only if no other
-//! has done so, and no holder before it has a copy.
+//! has done so, and no holder before it has a copy. If two erase even so, because they cannot
+//! reach each other, the catalog [chooses](alluvium_core::meta::holds::History::variant) one.
 
 use std::time::Duration;
 

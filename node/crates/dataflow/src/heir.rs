@@ -28,6 +28,7 @@ use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
 use crate::request::includes;
 use crate::step_size::StepSize;
+use crate::transfer::Import;
 
 /// The most entries that one step takes from the predecessor.
 const STEP_ENTRIES_MAX: u64 = 1_024;
@@ -66,6 +67,16 @@ impl Stepper<'_> {
         let heritage = self.plan.heritage.as_ref().ok_or_else(|| changed(self.view))?;
         let (former, pins) = self.read_predecessor(predecessor).boxed().await?;
         let former = Arc::new(former);
+
+        // State that this copy cannot reproduce must come from a node that has it.
+        let variant = former.progress.variant;
+        let chosen = self.history()?.and_then(|history| history.variant(self.plan.shard));
+        if chosen.is_some_and(|chosen| chosen != variant) {
+            let (state, import) = self.import(state, &pins).await?;
+            let Import::Refused(refusals) = import else { return Ok(state) };
+            let reason = format!("no other node has supplied its state{refusals}; try again");
+            return Err(SqlError::unavailable(reason));
+        }
         state = blocking(move || state.discard().map(|()| state)).await??;
 
         // Find the quarantined rows of the operators that go. The new ones count theirs again.

@@ -144,6 +144,9 @@ impl Stepper<'_> {
         if self.has_missed_erasure(progress) {
             return Some("has missed a DELETE");
         }
+        if self.is_superseded(progress) {
+            return Some("differs from the copy that the cluster has chosen");
+        }
         let is_behind = is_overtaken(progress, pins) || !has_events_from(pins, &progress.frontiers);
         let is_behind = is_behind || self.plan.has_lost_versions(progress, pins);
         is_behind.then_some("needs events that have been deleted")

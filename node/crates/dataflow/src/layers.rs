@@ -203,7 +203,8 @@ impl Maintainer<'_> {
         follows(plan, progress)
             && plan.layers.below.iter().all(|Upstream { view, plan }| {
                 let progress = dataflows.inspect(view.id, |status| status.progress.clone());
-                progress.is_some_and(|it| self.has_erased(view, &it) && follows(plan, &it))
+                progress
+                    .is_some_and(|it| self.has_erased(view, plan.shard, &it) && follows(plan, &it))
             })
     }
 }

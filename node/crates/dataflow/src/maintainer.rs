@@ -136,7 +136,7 @@ impl Maintainer<'_> {
             merge(&mut progress.frontiers, &inherited.frontiers);
         }
         // An erasure changes the rows although the frontiers stay, so the copy must advance again.
-        state.is_readable &= self.has_erased(view, &progress);
+        state.is_readable &= self.has_erased(view, plan.shard, &progress);
         if !is_open {
             let view = view.definition.name.as_str();
             let stored = !progress.usage.is_empty();
@@ -196,7 +196,7 @@ impl Maintainer<'_> {
             let progress = state.progress_of(plan).filter(|_| state.is_readable);
             let progress =
                 progress.filter(|progress| time <= progress.time && !is_far_ahead(progress, time));
-            let progress = progress.filter(|progress| self.has_erased(view, progress));
+            let progress = progress.filter(|progress| self.has_erased(view, plan.shard, progress));
             let progress =
                 progress.filter(|it| !plan.is_layered() || self.follows_inputs(plan, it));
             progress.is_some_and(|progress| {

@@ -189,11 +189,7 @@ impl Meta {
             return;
         };
         let history = Arc::make_mut(history);
-        if copy.positions.is_empty() {
-            history.flushed.remove(&copy.id);
-        } else {
-            history.flushed.insert(copy.id, copy.positions);
-        }
+        history.record(copy);
         history.forget_erasures();
     }
 
@@ -246,9 +242,18 @@ impl Meta {
 
         let tables = tables.iter().map(|table| table.id).collect();
         let holders = self.holders_of(view, placement);
+        let variants = current.map(|known| known.variants.clone()).unwrap_or_default();
         let erasures = known.map(|known| known.erasures.clone()).unwrap_or_default();
-        let mut history =
-            History { origins, tables, version, awaits_rebuild, holders, flushed, erasures };
+        let mut history = History {
+            origins,
+            tables,
+            version,
+            awaits_rebuild,
+            holders,
+            flushed,
+            variants,
+            erasures,
+        };
         history.forget_erasures();
         Some(history)
     }

@@ -67,6 +67,8 @@ pub struct History {
     pub holders: BTreeSet<CopyId>,
     /// The position of each flushed copy. It omits the streams that the plan does not read.
     pub flushed: BTreeMap<CopyId, Positions>,
+    /// The [variant](History::variant) of the flushed copies of each shard. It is 0 if omitted.
+    pub variants: BTreeMap<u32, u64>,
     /// The `DELETE`s that its state must follow.
     pub erasures: Erasures,
 }
@@ -107,6 +109,8 @@ pub struct FlushedCopy {
     pub id: CopyId,
     /// The version of the inputs for which the node has planned the view.
     pub version: InputVersion,
+    /// The [variant](History::variant) of its state.
+    pub variant: u64,
     /// The offsets before which the copy has all events. Empty if the node has no usable copy.
     pub positions: Positions,
 }

@@ -9,13 +9,13 @@
 //! copy:      node u64 | shard u32
 //! change:    1 u8 | stream u64 | partition u32 | serial u64 | start u64
 //!            or: 2 u8 | stream u64 | partition u32 | start u64
-//!            or: 3 u8 | list of (view u64 | copy | version | positions)
+//!            or: 3 u8 | list of (view u64 | copy | version | variant u64 | positions)
 //!            or: 4 u8 | table u64 | partition u32 | start u64 | checked view u64
 //! holds:     serial u64 | list of (stream u64 | serial u64 | released: frontier)
 //!            | list of (view u64 | history)
 //! history:   origins: positions | tables: list of u64 | version | awaits rebuild flag
 //!            | holders: list of copy | flushed: list of (copy | positions)
-//!            | erasures, as in `super::erasures`
+//!            | variants: list of (shard u32 | variant u64) | erasures, as in `super::erasures`
 //! ```
 
 use std::sync::Arc;
@@ -87,6 +87,7 @@ impl HoldChange {
                     writer.u64(copy.view.0);
                     copy.id.encode(writer);
                     copy.version.encode(writer);
+                    writer.u64(copy.variant);
                     encode_positions(writer, &copy.positions);
                 }
             }
@@ -120,6 +121,7 @@ impl HoldChange {
                         view: ViewId(reader.u64()?),
                         id: CopyId::decode(reader)?,
                         version: InputVersion::decode(reader)?,
+                        variant: reader.u64()?,
                         positions: decode_positions(reader)?,
                     });
                 }
@@ -174,6 +176,11 @@ impl History {
             copy.encode(writer);
             encode_positions(writer, positions);
         }
+        writer.count(self.variants.len());
+        for (shard, variant) in &self.variants {
+            writer.u32(*shard);
+            writer.u64(*variant);
+        }
         self.erasures.encode(writer);
     }
 
@@ -189,6 +196,9 @@ impl History {
         }
         for _ in 0..reader.count(ITEM_BYTES_MIN)? {
             history.flushed.insert(CopyId::decode(reader)?, decode_positions(reader)?);
+        }
+        for _ in 0..reader.count(ITEM_BYTES_MIN)? {
+            history.variants.insert(reader.u32()?, reader.u64()?);
         }
         history.erasures = Erasures::decode(reader)?;
         Ok(history)

@@ -73,6 +73,7 @@ mod schemas;
 mod stored_plans;
 mod tier;
 pub mod topics;
+mod variants;
 pub mod version;
 pub mod view_codec;
 pub mod view_placement;

@@ -156,7 +156,8 @@ fn reports(meta: &Meta, offset: u64, is_selected: impl Fn(u64) -> bool) -> MetaC
     let history = meta.holds().history(view).unwrap();
     let version = history.version;
     let holders = history.holders.iter().filter(|id| is_selected(id.node.0));
-    let copies = holders.map(|&id| FlushedCopy { view, id, version, positions: at(offset) });
+    let copies =
+        holders.map(|&id| FlushedCopy { view, id, version, variant: 0, positions: at(offset) });
     MetaCommand::Holds(HoldChange::Flushed(copies.collect()))
 }
 
@@ -412,6 +413,33 @@ fn an_erasure_is_kept_until_every_holder_has_flushed_it() {
 }
 
 #[test]
+fn the_first_variant_counts_while_a_live_holder_has_it() {
+    let mut meta = cluster();
+    let view = create_confirmed(&mut meta, "s", dataflow());
+    let report = |meta: &mut Meta, node: u64, variant: u64| {
+        let id = CopyId { node: NodeId(node), shard: 0 };
+        let version = meta.holds().history(view).unwrap().version;
+        let copy = FlushedCopy { view, id, version, variant, positions: at(20) };
+        apply(meta, &MetaCommand::Holds(HoldChange::Flushed(vec![copy])));
+        meta.holds().history(view).unwrap().variant(0)
+    };
+    assert_eq!(report(&mut meta, 2, 7), Some(7));
+    assert_eq!(report(&mut meta, 3, 8), Some(7));
+
+    // The only node with that variant fails, and returns too late.
+    apply(&mut meta, &MetaCommand::SetAlive { node: NodeId(2), alive: false, at: Time(0) });
+    assert_eq!(report(&mut meta, 3, 8), Some(8));
+    apply(&mut meta, &MetaCommand::SetAlive { node: NodeId(2), alive: true, at: Time(0) });
+    assert_eq!(report(&mut meta, 4, 8), Some(8));
+    assert!(!releases(&mut meta, 20));
+    assert_eq!(report(&mut meta, 2, 7), Some(8));
+    assert!(!releases(&mut meta, 20));
+    assert_eq!(report(&mut meta, 2, 8), Some(8));
+    assert!(releases(&mut meta, 20));
+    assert!(hex(&meta.checkpoint()).contains("01000000000000000800000000000000"));
+}
+
+#[test]
 fn an_heir_has_the_history_and_is_switched_once_every_holder_has_flushed_it() {
     let mut meta = cluster();
     let view = create_confirmed(&mut meta, "s", dataflow());
@@ -450,7 +478,7 @@ fn an_heir_has_the_history_and_is_switched_once_every_holder_has_flushed_it() {
     let switch = MetaCommand::SwitchView { name: "v".into(), id: heir };
     for id in meta.holds().history(heir).unwrap().holders.clone() {
         assert_eq!(apply(&mut meta, &switch), MetaOutcome::NothingToDo);
-        let copy = FlushedCopy { view: heir, id, version, positions: at(30) };
+        let copy = FlushedCopy { view: heir, id, version, variant: 0, positions: at(30) };
         apply(&mut meta, &MetaCommand::Holds(HoldChange::Flushed(vec![copy])));
         assert!(!releases(&mut meta, 30));
     }
@@ -514,6 +542,7 @@ fn the_commands_and_the_state_of_holds_have_fixed_bytes() {
         view: ViewId(3),
         id: CopyId { node: NodeId(2), shard: 4 },
         version: InputVersion { newest_view: 5, schemas: 6 },
+        variant: 9,
         positions: at(20),
     };
     let flushed = MetaCommand::Holds(HoldChange::Flushed(vec![copy]));
@@ -523,7 +552,7 @@ fn the_commands_and_the_state_of_holds_have_fixed_bytes() {
     for (command, body) in [
         (MetaCommand::Holds(confirm(7, 20)), "01 01l 00w 07l 14l"),
         (release(20), "02 01l 00w 14l"),
-        (flushed, "03 01w 03l 02l 04w 05l 06l 01w 01l 01w 00w 14l"),
+        (flushed, "03 01w 03l 02l 04w 05l 06l 09l 01w 01l 01w 00w 14l"),
         (MetaCommand::Holds(compact), "04 01l 00w 14l 03l"),
     ] {
         assert_eq!(hex(&command.encode()), bytes(&format!("01 2d {body}")));
@@ -536,7 +565,8 @@ fn the_commands_and_the_state_of_holds_have_fixed_bytes() {
     let streams = "01w 01l 01l 01w 00w 0al";
     let holders = "03w 02l 00w 03l 00w 04l 00w";
     let flushed = "01w 02l 00w 01w 01l 01w 00w 14l";
-    let history = format!("01w 01l 01w 00w 0al 00w 00l 00l 00 {holders} {flushed} 00l 00l 00w 00w");
+    let history =
+        format!("01w 01l 01w 00w 0al 00w 00l 00l 00 {holders} {flushed} 00w 00l 00l 00w 00w");
     assert!(hex(&meta.checkpoint()).ends_with(&bytes(&format!("01l {streams} 01w 01l {history}"))));
 
     let mut partition = Partition::default();

@@ -44,7 +44,7 @@ pub(crate) trait Maintain {
         &'a self,
         view: &'a View,
         shard: u32,
-    ) -> BoxFuture<'a, Result<Positions, SqlError>>;
+    ) -> BoxFuture<'a, Result<(Positions, u64), SqlError>>;
 }
 
 impl Maintain for Context {
@@ -64,13 +64,14 @@ impl Maintain for Context {
         &'a self,
         view: &'a View,
         shard: u32,
-    ) -> BoxFuture<'a, Result<Positions, SqlError>> {
+    ) -> BoxFuture<'a, Result<(Positions, u64), SqlError>> {
         async move {
             let plan = self.dataflow_of(view)?.of_shard(shard)?;
             let progress = self.maintainer().stored_progress(view, &plan).await?;
             // The catalog forgets an erasure once every holder has reported its copy.
-            let progress = progress.filter(|it| self.maintainer().has_erased(view, it));
-            Ok(plan.scanned(&progress.unwrap_or_default().frontiers))
+            let progress = progress.filter(|it| self.maintainer().has_erased(view, shard, it));
+            let progress = progress.unwrap_or_default();
+            Ok((plan.scanned(&progress.frontiers), progress.variant))
         }
         .boxed()
     }

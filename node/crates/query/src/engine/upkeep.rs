@@ -63,8 +63,8 @@ impl Engine {
         self.inner.catch_up(view, shard)
     }
 
-    /// Returns the offsets that this node's stored state of a shard includes. They are durable once
-    /// the store is flushed, and empty if there is no usable state.
+    /// Returns the offsets that this node's stored state of a shard includes, and its variant. They
+    /// are durable once the store is flushed, and empty if there is no usable state.
     ///
     /// # Errors
     /// Fails if the view cannot be planned.
@@ -72,7 +72,7 @@ impl Engine {
         &'a self,
         view: &'a View,
         shard: u32,
-    ) -> BoxFuture<'a, Result<Positions, SqlError>> {
+    ) -> BoxFuture<'a, Result<(Positions, u64), SqlError>> {
         self.inner.stored_positions(view, shard)
     }
 

@@ -206,7 +206,9 @@ impl CopyUpkeep {
         let progress = &status.progress;
         let holds = Arc::clone(&self.node.cluster.known().holds);
         let history = holds.history(assignment.view.id);
-        let lacks_erasure = history.is_some_and(|it| progress.erased < it.erasures.newest);
+        let lacks_erasure = history.is_some_and(|history| {
+            progress.erased < history.erasures.newest || progress.is_superseded(history, self.shard)
+        });
         let has_rows = |node: &u16| progress.usage[usize::from(*node)].entries != 0;
         let has_spare_rows = progress.links.borrowing.iter().any(has_rows);
         if lacks_erasure || has_spare_rows || status.must_drain() || !progress.index_work.is_empty()

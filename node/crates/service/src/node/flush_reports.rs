@@ -89,12 +89,12 @@ async fn if_moved(node: &Node, view: &View, id: CopyId) -> Option<FlushedCopy> {
 
     // The upkeep of a view that cannot be planned reports that.
     let engine = node.statements.engine(&Caller::Unrestricted);
-    let positions = engine.stored_positions(view, id.shard).await.ok()?;
+    let (positions, variant) = engine.stored_positions(view, id.shard).await.ok()?;
 
     let known = node.cluster.known();
     let history = known.holds.history(view.id).filter(|history| history.version == version)?;
     let is_reported = history.flushed.get(&id).map_or(positions.is_empty(), |it| *it == positions);
-    (!is_reported).then_some(FlushedCopy { view: view.id, id, version, positions })
+    (!is_reported).then_some(FlushedCopy { view: view.id, id, version, variant, positions })
 }
 
 /// Makes the positions durable, and then tells the catalog.

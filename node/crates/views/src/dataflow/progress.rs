@@ -13,8 +13,9 @@
 //! | from version 5: erased u64
 //! | from version 6: links
 //! | in version 7: result log: start u64 | end u64 | closed flag
-//! | in version 8: has result log flag | result log, if so
-//!                 | diverged: list of (table u64 | list of (partition u32 | next offset u64))
+//! | from version 8: has result log flag | result log, if so
+//!                   | diverged: list of (table u64 | list of (partition u32 | next offset u64))
+//! | from version 9: variant u64
 //! ```
 //!
 //! Version 2 is written whenever it suffices, so that the release which knows no other can go on
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_core::codec::{Malformed, Reader, Writer};
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::meta::holds::History;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 
@@ -33,7 +35,7 @@ use super::result_log::ResultLog;
 use super::succession::Inherited;
 use super::watermark::Marks;
 
-const VERSION: u8 = 8;
+const VERSION: u8 = 9;
 
 /// The state of a dataflow besides that of its operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -67,6 +69,9 @@ pub struct Progress {
     pub marks: Marks,
     /// The id of the newest erasure that the state has had, or 0.
     pub erased: u64,
+    /// The [variant](History::variant) of the state, or 0 if no copy
+    /// can have another.
+    pub variant: u64,
     /// What ties the state to that of other views and tables.
     pub links: Links,
     /// The log of an append-only result, once that is large.
@@ -113,17 +118,27 @@ impl Progress {
         self.result_log.is_some_and(ResultLog::has_rows)
     }
 
+    /// Returns true if the state has had all erasures, and another variant of its shard counts.
+    #[must_use]
+    pub fn is_superseded(&self, history: &History, shard: u32) -> bool {
+        !self.usage.is_empty()
+            && self.erased == history.erasures.newest
+            && history.variant(shard).is_some_and(|chosen| chosen != self.variant)
+    }
+
     /// Returns the stored form.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        let has_diverged = !self.diverged.is_empty();
+        let has_variant = self.variant != 0;
+        let has_diverged = has_variant || !self.diverged.is_empty();
         let has_log = has_diverged || self.result_log.is_some();
         let has_links = has_log || self.links != Links::default();
         let has_erased = has_links || self.erased != 0;
         let has_marks = has_erased || self.marks != Marks::default();
         let needs_version_3 = has_marks || !self.deferred.is_empty() || self.time.is_some();
-        let additions = [needs_version_3, has_marks, has_erased, has_links, has_log, has_diverged];
+        let additions =
+            [needs_version_3, has_marks, has_erased, has_links, has_log, has_diverged, has_variant];
         writer.u8(2 + additions.map(u8::from).iter().sum::<u8>());
         writer.u64(self.fingerprint);
         writer.i64(self.rows);
@@ -170,6 +185,9 @@ impl Progress {
         }
         if has_diverged {
             encode_frontiers(&mut writer, &self.diverged);
+        }
+        if has_variant {
+            writer.u64(self.variant);
         }
         writer.finish().into()
     }
@@ -222,6 +240,9 @@ impl Progress {
         }
         if 8 <= version {
             progress.diverged = decode_frontiers(&mut reader)?;
+        }
+        if 9 <= version {
+            progress.variant = reader.u64()?;
         }
         reader.end().map(|()| progress)
     }
@@ -306,7 +327,11 @@ mod tests {
         let progress = Progress { result_log: None, diverged, ..progress };
         assert_eq!(Progress::decode(&eighth).as_ref(), Ok(&progress));
         assert_eq!(progress.encode(), eighth);
-        for bytes in [bytes, second, third, fifth, sixth, seventh, eighth] {
+        let ninth = [vec![9], eighth[1..].to_vec(), words(&[5])].concat();
+        let progress = Progress { variant: 5, ..progress };
+        assert_eq!(Progress::decode(&ninth).as_ref(), Ok(&progress));
+        assert_eq!(progress.encode(), ninth);
+        for bytes in [bytes, second, third, fifth, sixth, seventh, eighth, ninth] {
             assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
         }
     }

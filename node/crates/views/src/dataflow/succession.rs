@@ -162,6 +162,7 @@ impl Succession {
             marks: former.marks.renumbered(&origins).without_horizon(),
             diverged: former.diverged.clone(),
             inherited: Some(inherited),
+            variant: former.variant,
             ..before_first_step(graph, former)
         };
         let mut idle = origins.into_keys().collect();
