@@ -49,12 +49,14 @@ class Neighbours(ShapeCase):
             hashed=f"{HORIZON} AS SELECT item, md5(customer) AS c FROM ({ONCE}) o",
             lowered=f"{HORIZON} AS SELECT item, lower(customer) AS c FROM ({ONCE}) o",
         )
-        # The window could retract the row of a key that is spelled alike, after that has gone.
-        self.assertIn('"lowered" may have deleted values', self.node.error(ERASE))
-        self.node.sql("DROP MATERIALIZED VIEW lowered")
+        # A key that is spelled alike keeps its open row, which an earlier order can still retract.
+        self.add((ANN.upper(), 3, 1, 23))
         self.erase()
-        self.check("TABLE counts", ("dan", 1))
-        self.check("SELECT item, c = md5('dan') FROM hashed", (2, True))
+        self.check("TABLE lowered", (2, "dan"), (3, ANN))
+        self.add(("dan", 3, 1, 22))
+        self.check("TABLE lowered", (2, "dan"), (3, "dan"))
+        self.check("TABLE counts", ("dan", 2))
+        self.check("SELECT item, c = md5('dan') FROM hashed", (2, True), (3, True))
 
     def test_lag_totals_and_sessions(self) -> None:
         self.start(
@@ -77,6 +79,25 @@ class Neighbours(ShapeCase):
         self.check(totals, *sums, ("fay", 1801, "fay"), ("fay", 1, "fay"))
         visits = "SELECT item, n, buyers, least FROM visits"
         self.check(visits, (1, 3, 3, None), (1, 1, 1, "fay"), (2, 4, 3, "dan"))
+
+    def test_spellings_and_composed_values_after_state(self) -> None:
+        totals = "SELECT customer, count(*) OVER (PARTITION BY {}(customer) ORDER BY at) AS n"
+        self.start(
+            lowered=f"{HORIZON} AS {totals.format('lower')} FROM orders",
+            hashed=f"{HORIZON} AS {totals.format('md5')} FROM orders",
+            least=f"{HORIZON} AS SELECT {START}, upper(min(customer)) AS c FROM orders GROUP BY 1",
+            texts=f"{HORIZON} AS SELECT customer || ':' || item FROM ({ONCE}) o",
+            objects=f"{HORIZON} AS SELECT json_build_object('c', customer) FROM ({ONCE}) o",
+        )
+        self.erase()
+        self.check_disk()
+        self.check("SELECT c FROM least", (None,), ("DAN",))
+        self.check("TABLE texts", ("dan:2",))
+        self.check("TABLE objects", ({"c": "dan"},))
+        self.add((ANN, 2, 1, 24), ("bob", 2, 1, 24))
+        for view in ("lowered", "hashed"):
+            rows = [(ANN, 1), ("bob", 1), ("bob", 2)]
+            self.check(f"SELECT * FROM {view} WHERE customer < 'c'", *rows)
 
     def test_a_subtotal_outlasts_her_rows(self) -> None:
         self.start(totals=f"{HORIZON} AS {TOTALS}")

@@ -1,5 +1,6 @@
 """One customer is erased from dataflows that mix her rows with those of others."""
 
+import re
 import shutil
 import signal
 import unittest
@@ -88,7 +89,9 @@ class Unbounded(ShapeCase):
                 WHERE at > now() - INTERVAL '3 days'""",
             spelled=f"{DATAFLOW} SELECT upper(customer) AS c, count(*) AS n FROM orders GROUP BY 1",
         )
-        self.assertIn('"items" loses the erased values', self.erase())
+        notices = self.erase()
+        self.assertIn('"items" loses the erased values', notices)
+        self.assertEqual(re.findall(r'"(\w+)" cannot find the events', notices), ["items"])
         self.check("TABLE items", (1, 3, 2, None, None, 1, 2), (2, 4, 2, "dan", "dan", 0, 1))
         counts = [("bob", 1), ("cy", 1), ("dan", 2), ("eve", 1)]
         self.check(COUNTERS, *counts)
@@ -290,16 +293,20 @@ class Copies(ShapeCase):
             return [sorted(once_available(partial(node.sql, query))) for query in queries]
 
         # The third copy still has Cy's order, and never reads the last one of Ann.
+        state = second.folder / "data/state"
+        with killed(second):
+            earlier = shutil.copytree(state, second.folder / "earlier")
+        read(second)
         third.kill()
         once_available(partial(self.add, ("fay", 3, 450, 40), (ANN, 3, 1, 40)))
         self.erase()
         own = read(first)
 
-        # The first copy is out of reach, and the second is lost.
+        # The first copy is out of reach, and the second has not reached its disk.
         second.kill()
         first.kill(signal.SIGTERM)
-        for folder in list(second.folder.glob("data/**/state")):
-            shutil.rmtree(folder)
+        shutil.rmtree(state)
+        earlier.rename(state)
         for node in (second, third):
             node.launch()
         for node in (second, third):

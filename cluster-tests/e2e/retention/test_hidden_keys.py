@@ -12,7 +12,7 @@ from .test_erasure_shapes import DATAFLOW, EVENTS, EXPIRED, KEPT, TIMED, ShapeCa
 from .test_long_lived_erasure import PRICES
 
 
-class HiddenKeys(FoldCase):
+class HiddenKeyCase(FoldCase):
     """Each query is maintained by a fold, and by a dataflow with the suffix `_flow`."""
 
     def start_both(self, **queries: str) -> Node:
@@ -31,6 +31,8 @@ class HiddenKeys(FoldCase):
         for name in (view, f"{view}_flow"):
             self.assert_view(self.node, name, *rows)
 
+
+class HiddenKeys(HiddenKeyCase):
     def test_a_key_between_separators(self) -> None:
         node = self.start_both(
             pairs="SELECT customer || ':' || item AS c, count(*) FROM orders GROUP BY 1",
@@ -125,6 +127,101 @@ class HiddenKeys(FoldCase):
         until(partial(self.assert_both, "glued", ("bob1", 1)))
         until(lambda: not state_files_with(node, HER_NAME))
         self.assert_view(node, "saved", ("bob9", 1), ("bob1", 1), ("cy9", 1))
+
+
+class ComposedValues(HiddenKeyCase):
+    def test_texts_arrays_structs_and_json(self) -> None:
+        values = [
+            "concat_ws(':', item, customer, cents)",
+            "format('%2$s%% for %1$L', customer, item)",
+            "array_to_string(ARRAY[customer, item::TEXT], ', ')",
+            "coalesce(customer, '') || '/' || item",
+            "customer || md5(item::TEXT)",
+            "md5(customer) || item",
+            "json_build_object('who', customer, 'also', 'cy', 'item', item)",
+            "jsonb_build_array(item, jsonb_build_object('to', ARRAY[customer || '/']))::TEXT",
+            "to_json(ROW(item, customer))",
+            "ARRAY['cy', customer]",
+            "named_struct('item', item, 'who', customer)",
+        ]
+        queries = {
+            f"v{number}": f"SELECT {value} AS c, count(*) FROM orders GROUP BY 1"
+            for number, value in enumerate(values)
+        }
+        queries["reach"] = f"SELECT count(DISTINCT {values[6]}::TEXT) FROM orders"
+        node = self.start_both(**queries)
+        quoted = "d''é\"\\"
+        self.order(node, quoted, 200)
+        erased = f"'{ANN}', 'cy', '{quoted}', 'bo', 'ob', 'who'"
+        _, notices = node.noticed(f"DELETE FROM orders WHERE customer IN ({erased})")
+        self.assertNotIn("cannot find the events", notices)
+        others = "(VALUES ('bob', 9, 900), ('bob', 1, 100)) o(customer, item, cents)"
+        for view, query in queries.items():
+            with self.subTest(query):
+                self.assert_both(view, *node.sql(query.replace("orders", others)))
+        until(lambda: not state_files_with(node, HER_NAME))
+
+    def test_numbers_and_keys_of_two_columns(self) -> None:
+        counts = "SELECT {} AS c, count(*) FROM orders GROUP BY 1"
+        node = self.start_both(
+            texts=counts.format("customer || ':' || cents || ':' || item"),
+            objects=counts.format("json_build_array(item, cents, customer)"),
+        )
+        node.sql(f"{ERASE} AND item = 9")
+        node.sql("DELETE FROM orders WHERE item = 1")
+        self.assert_both("texts", ("bob:900:9", 1), ("cy:900:9", 1))
+        self.assert_both("objects", ([9, 900, "bob"], 1), ([9, 900, "cy"], 1))
+
+    def test_a_warning_comes_in_time_and_its_remedy_works(self) -> None:
+        hashed = "SELECT md5(customer || item) AS c, count(*) FROM orders GROUP BY 1"
+        remedy = hashed.replace("count", "customer, count") + ", 2"
+        node = self.start_both(fixed=remedy)
+        node.sql(ERASE)
+        for view in ("fixed", "fixed_flow"):
+            self.assert_rows(node, f"SELECT customer FROM {view}", ("bob",), ("bob",), ("cy",))
+
+        def notices(rest: str) -> str:
+            node.sql("DROP MATERIALIZED VIEW IF EXISTS v")
+            return node.noticed(f"CREATE MATERIALIZED VIEW v {rest}")[1]
+
+        node.sql("CREATE STREAM visits (id UUID, page INT)")
+        for kind in ("AS", DATAFLOW):
+            self.assertIn("from one customer or item, so", notices(f"{kind} {hashed}"))
+            self.assertIn("from one item, so", notices(f"{kind} {remedy}"))
+        glued = "AS SELECT md5(id::TEXT || page), count(*) FROM visits GROUP BY 1"
+        self.assertNotIn("cannot tell", notices(glued))
+        _, warning = node.noticed("ALTER STREAM visits SET (retention = '1 day')")
+        self.assertIn('"v" cannot tell which of its values stem from one id or page', warning)
+        for kind in ("AS", DATAFLOW):
+            self.assertNotIn("cannot tell", notices(glued.replace("md5", "").replace("AS", kind)))
+        united = "AS SELECT item {} FROM orders UNION ALL SELECT page {} FROM visits"
+        self.assertIn("from one item, so", notices(united.format("", "")))
+        self.assertNotIn("cannot tell", notices(united.format(", 'a' AS kind", ", 'b'")))
+
+
+class OuterJoinsInUnions(ShapeCase):
+    def test_the_other_input_keeps_its_rows(self) -> None:
+        orders = "AS SELECT customer, item FROM orders WHERE cents > 450 UNION ALL"
+        priced = "LEFT JOIN prices USING (item)"
+        people = f"VALUES (1, '{ANN}', 1), (2, '{ANN}', 7), (3, '{ANN}', NULL), (4, 'zoe', NULL)"
+        joined = f"AS SELECT customer, price FROM orders {priced} WHERE cents > 450 UNION ALL"
+        self.start(
+            *PRICES,
+            "CREATE TABLE staff (id INT PRIMARY KEY, name TEXT, item INT)",
+            "CREATE STREAM guests (id INT, name TEXT, item INT)",
+            *(f"INSERT INTO {name} {people}" for name in ("staff", "guests")),
+            of_table=f"{orders} SELECT name, price FROM staff {priced}",
+            of_stream=f"{orders} SELECT name, price FROM guests {priced}",
+            with_table=f"{joined} SELECT name, item FROM staff",
+            with_stream=f"{joined} SELECT name, item FROM guests",
+        )
+        self.node.sql(f"INSERT INTO orders VALUES ('{ANN}', NULL, 900, now())")
+        self.erase()
+        unmatched = [(ANN, None), ("zoe", None)]
+        for view in ("of_table", "of_stream"):
+            self.check(f"TABLE {view}", ("bob", 1), (ANN, 10), (ANN, None), *unmatched)
+        for view in ("with_table", "with_stream"):
+            self.check(f"TABLE {view}", ("bob", 10), (ANN, 1), (ANN, 7), *unmatched)
 
 
 class TaggedUnions(ShapeCase):

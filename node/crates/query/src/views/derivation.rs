@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
-use alluvium_views::fold::{Derivation, Evaluate, Operand};
+use alluvium_views::fold::{Derivation, Evaluate};
 use arrow::datatypes::DataType;
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{
-    BinaryExpr, CaseExpr, CastExpr, Column, Literal, lit,
-};
+use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, lit};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+
+use super::components::is_one_specifier;
 
 type Expr = Arc<dyn PhysicalExpr>;
 
@@ -63,34 +63,6 @@ pub(crate) fn is_injective(spelling: &Expr) -> bool {
         && function.is_none_or(|function| INJECTIVE.contains(&function.name()))
         && target.is_none_or(|target| target.is_string() || target.is_binary())
         && spelling.children().into_iter().all(is_injective)
-}
-
-/// See [`Evaluate::operands`].
-pub(crate) fn operands(
-    expr: &Expr,
-    compile: fn(Expr) -> Arc<dyn Evaluate>,
-) -> Option<Vec<Operand>> {
-    if let Some(cast) = expr.downcast_ref::<CastExpr>() {
-        return operands(cast.expr(), compile).filter(|_| cast.cast_type().is_string());
-    }
-    let is_call = expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|it| it.name() == "concat");
-    let operator = expr.downcast_ref::<BinaryExpr>().map(BinaryExpr::op);
-    if !is_call && operator != Some(&Operator::StringConcat) {
-        return None;
-    }
-
-    let mut all = Vec::new();
-    for child in expr.children() {
-        if collect_columns(child).is_empty() {
-            let text = child.downcast_ref::<Literal>()?.value().try_as_str()??;
-            all.extend((!text.is_empty()).then(|| Operand::Text(text.to_owned())));
-            continue;
-        }
-        // `concat` skips an operand that is null, and with it the constants of that operand.
-        let inner = operands(child, compile).filter(|_| !is_call);
-        all.extend(inner.unwrap_or_else(|| vec![Operand::Value(compile(Arc::clone(child)))]));
-    }
-    Some(all)
 }
 
 /// See [`Evaluate::choices`].
@@ -170,7 +142,7 @@ fn is_spelling(expr: &Expr) -> bool {
     let is_for_keys = |it: &DataType| it.is_string() || it.is_binary() || it.is_integer();
     if let Some(function) = expr.downcast_ref::<ScalarFunctionExpr>() {
         let is_cast = function.name() == "cast_as" && is_for_keys(function.return_type());
-        return is_cast || SPELLINGS.contains(&function.name());
+        return is_cast || is_one_specifier(expr) || SPELLINGS.contains(&function.name());
     }
     expr.downcast_ref::<CastExpr>().is_some_and(|cast| is_for_keys(cast.cast_type()))
         || expr.downcast_ref::<BinaryExpr>().is_some_and(|it| *it.op() == Operator::StringConcat)

@@ -21,6 +21,7 @@ mod analysis;
 pub(crate) mod binding;
 mod cache;
 pub(crate) mod compile;
+mod components;
 mod condition;
 pub(crate) mod dataflow;
 mod derivation;

@@ -278,3 +278,38 @@ async fn outer_joins_keep_the_other_half_of_her_pairs() {
     nameless.query = nameless.query.replace("x.who, ", "") + " AND x.who <> y.who";
     check_all(&[nameless, join("FULL", "b"), join("FULL", "$a"), join("LEFT", "$a")]).await;
 }
+
+/// The events, each with the key of the one before it.
+const WITH_PREVIOUS: &str =
+    "(SELECT *, lag(who) OVER (PARTITION BY k ORDER BY at, id) AS p FROM $a z) x";
+
+#[tokio::test]
+async fn rows_that_mention_her_pass_through_further_windows() {
+    let window = |function: &str, final_before| {
+        let query = format!("SELECT t, id, who, p, {function} AS f FROM {WITH_PREVIOUS}");
+        Shape::new(&query, final_before)
+    };
+    check_all(&[
+        window("lead(t) OVER (PARTITION BY k ORDER BY at, p, id)", HORIZON - 3),
+        window("lag(id) OVER (PARTITION BY p ORDER BY at, id)", HORIZON),
+        window("count(*) OVER (PARTITION BY p, at)", HORIZON),
+        window("max(t) OVER (PARTITION BY p ORDER BY at)", HORIZON),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn rows_that_mention_her_pass_through_joins() {
+    let join = |kind: &str, keys: &str| {
+        let time = if kind == "FULL" { "coalesce(x.t, y.t)" } else { "x.t" };
+        let query = format!(
+            "SELECT {time} AS t, x.id, x.who, x.p, y.id AS other \
+             FROM {WITH_PREVIOUS} {kind} JOIN b y ON {keys} \
+             AND y.at BETWEEN x.at + INTERVAL '1 second' AND x.at + INTERVAL '2 seconds'"
+        );
+        Shape { has_ids: false, ..Shape::new(&query, HORIZON - 2) }
+    };
+    let by_mention = "x.p = CASE y.who WHEN 'x' THEN 'bob' ELSE 'cy' END";
+    check_all(&[join("FULL", "x.k = y.k"), join("LEFT", "x.k = y.k"), join("LEFT", by_mention)])
+        .await;
+}

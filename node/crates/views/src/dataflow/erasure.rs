@@ -78,7 +78,7 @@ pub struct ErasureCursor {
 
 /// What an erasure changes in one step.
 pub(super) struct Revision<'a> {
-    graph: &'a Graph,
+    pub graph: &'a Graph,
     pub eraser: &'a Eraser,
     found: Found,
     /// True if the rows of the step come again.
@@ -97,6 +97,7 @@ enum Found {
 /// One slice of a task.
 struct Slice<'a> {
     graph: &'a Graph,
+    eraser: &'a Eraser,
     keys: &'a Keys,
     stored: &'a dyn Stored,
     progress: &'a mut Progress,
@@ -116,12 +117,7 @@ impl Eraser {
     pub fn new(graph: &Graph, erasure: &Erasure, hash: HashKey) -> Result<Eraser, Obstacle> {
         let mut plan = graph.plan_erasure(&erasure.sources)?;
         plan.add_row_tasks(&erasure.sources);
-        let keys = Keys {
-            hashes: erasure.keys.clone(),
-            hash,
-            forms: plan.forms.clone(),
-            tags: plan.tags.clone(),
-        };
+        let keys = plan.keys(erasure.keys.clone(), hash);
         Ok(Eraser { sources: erasure.sources.clone(), keys, plan })
     }
 
@@ -171,9 +167,19 @@ impl Eraser {
                 None => read(&space, &cursor.first, entries_max, slice_bytes(limits))?,
             };
             let keys = &self.keys;
-            let mut slice = Slice { graph, keys, stored, progress, limits, entries, next, writes };
-            found = slice.run(task, cursor)?;
+            let mut slice = Slice {
+                graph,
+                eraser: self,
+                keys,
+                stored,
+                progress,
+                limits,
+                entries,
+                next,
+                writes,
+            };
             cursor.is_restoring |= matches!(task, Task::Restore(_));
+            found = slice.run(task, cursor)?;
             cursor.finished += usize::from(slice.next.is_none());
             cursor.first = slice.next.unwrap_or_default();
             writes = slice.writes;
@@ -327,7 +333,17 @@ impl<'a> Slice<'a> {
             changes = Changes::concat(&window.rows.schema, vec![changes, times])?;
         }
 
+        // A null can reorder peers, and so exchange an open row with a frozen one. The frozen rows
+        // therefore go first, and the slice is repeated.
         let mut space = Space::new(self.stored, node as u16, 0);
+        if matches!(action, Action::Blank(_)) {
+            let frozen = frames.frozen_near(window, &edge, &changes, &space)?;
+            if !frozen.is_empty() {
+                changes = retracted(counted(decode(self.graph, node, 0, &frozen)?, &frozen));
+                self.truncate(0);
+            }
+        }
+
         let mut context = Context::new(self.limits);
         let output = frames.erase(window, &edge, &changes, &mut space, &mut context)?;
         self.progress.quarantined += context.quarantined.values().sum::<i64>();
@@ -410,6 +426,11 @@ impl<'a> Slice<'a> {
             self.truncate(0);
         }
 
+        // The rows of a route have not passed the guard at its end yet.
+        if cursor.is_restoring {
+            rows = self.eraser.admit(self.graph, Port::Input(route.node, route.input), rows)?;
+        }
+
         // An aggregate without keys has a row even for an empty input, so it must run.
         if rows.is_empty() && matches!(self.graph.nodes[route.node].operator, Operator::Group(_)) {
             let schema = rows.rows.schema();
@@ -487,6 +508,14 @@ impl Revision<'_> {
         if self.is_restoring && may_wait && progress.deferred.is_empty() {
             limits.slice_bytes = usize::MAX;
         }
+
+        // A row that gets nulls must reach a join together with its former version.
+        if let Found::At(Port::Input(node, _), rows) = &self.found
+            && self.eraser.plan.outer_joins.contains(node)
+            && rows.weights.iter().any(|weight| 0 < *weight)
+        {
+            limits.slice_bytes = usize::MAX;
+        }
         Ok(step_with(self.graph, events, Purpose::Erase(self), stored, progress, &limits)?.writes)
     }
 
@@ -498,7 +527,7 @@ impl Revision<'_> {
                 // Only the found rows change anything in their step, so there are no others.
                 Found::At(own, found) if *own == port => Ok(found.clone()),
                 _ if changes.is_empty() => Ok(changes.clone()),
-                _ if self.is_restoring => self.eraser.admit(port, changes.clone()),
+                _ if self.is_restoring => self.eraser.admit(self.graph, port, changes.clone()),
                 _ => self.without_ignored(node, input, changes),
             }
         });

@@ -3,8 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use arrow::datatypes::Schema;
+
 use super::erasure_mentions::{Origin, Share};
 use crate::fold::{Derivation, Embedding, Evaluate};
+
+/// The form by which a widened erasure compares keys.
+pub(super) const WIDE_FORM: usize = 1;
 
 /// What one column has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +53,8 @@ pub(super) struct Trace {
     pub flow: Flow,
     /// The number of a tag, if only the rows with that are of the erased stream.
     pub tag: Option<usize>,
+    /// True if the erasure is [widened](super::erasure_trace), so that all forms find the same keys.
+    pub is_widened: bool,
 }
 
 /// The columns by which erased rows are found.
@@ -67,7 +74,7 @@ pub(super) struct Finder {
 pub(super) enum Form {
     /// An earlier form, and the expression that converts it.
     Spelled(usize, Arc<dyn Evaluate>),
-    /// A text that contains the key.
+    /// A value that has the key among its components.
     Embedded(Embedding),
 }
 
@@ -243,11 +250,16 @@ impl Trace {
         (is_enough && has_tag).then_some(Finder { copies, form, is_total, tag })
     }
 
+    /// Returns true if two forms find the same keys.
+    pub fn are_alike(&self, one: usize, other: usize) -> bool {
+        one == other || self.is_widened
+    }
+
     /// Returns the trace after rows were removed by one form. Another form would select others.
     pub fn found_by(&self, finder: &Finder) -> Trace {
         self.with(self.columns.iter().map(|value| match value {
             Value::Key { form: 0, .. } if 1 < self.parts => *value,
-            Value::Key { form, .. } if *form != finder.form => Value::Computed,
+            Value::Key { form, .. } if !self.are_alike(*form, finder.form) => Value::Computed,
             other => *other,
         }))
     }
@@ -256,11 +268,13 @@ impl Trace {
     pub fn value_of(
         &self,
         expression: &dyn Evaluate,
+        input: &Schema,
         is_measurement: bool,
         forms: &mut Forms,
     ) -> Value {
         let read = Vec::from_iter((0..self.columns.len()).filter(|it| expression.reads(*it)));
-        let whole = self.chosen(expression).or_else(|| self.embedded(expression, &read, forms));
+        let whole =
+            self.chosen(expression).or_else(|| self.embedded(expression, input, &read, forms));
         if let Some(value) = whole {
             return value;
         }
@@ -268,26 +282,20 @@ impl Trace {
         let mut values = Vec::new();
         for column in read.into_iter().filter(|it| self.columns[*it] != Value::Other) {
             let value = self.columns[column];
-            // A key that is spelled alike loses its rows too, and only events can bring them back.
-            let can_spell = |form: usize, spelling: &dyn Evaluate| {
-                let is_exact = self.flow == Flow::Stored && spelling.is_injective();
-                let is_whole = form == 0 || matches!(forms[form - 1], Form::Spelled(..));
-                self.parts == 1 && is_whole && (self.flow == Flow::Events || is_exact)
-            };
             values.push(match (value, expression.derivation(column)) {
                 _ if expression.is_trivial() => return value,
                 (_, Derivation::Identity { spelling: None, is_total: true }) => value,
                 (_, Derivation::Identity { spelling: None, .. }) => value.in_some_rows(),
-                (
-                    Value::Key { part, form, is_total: was_total },
-                    Derivation::Identity { spelling: Some(spelling), is_total },
-                ) if can_spell(form, &*spelling) => {
-                    let form = form_of(forms, Form::Spelled(form, spelling));
-                    Value::Key { part, form, is_total: was_total && is_total }
+                (_, Derivation::Identity { spelling: Some(spelling), is_total }) => {
+                    self.spelled(value, spelling, is_total, forms).unwrap_or(value.obscured())
                 }
                 (_, derivation) if !derivation.is_anonymous(is_measurement) => value.obscured(),
-                // A part of a concatenation may be the whole key.
-                _ if !is_measurement && is_embedded(value, forms) => value.obscured(),
+                // A part of a composed value may be the whole key.
+                _ if embedding_of(value, forms)
+                    .is_some_and(|own| !is_measurement || own.is_nested()) =>
+                {
+                    value.obscured()
+                }
                 (Value::Key { .. }, _) => Value::Other,
                 (Value::Shared(origin, Share::Key { .. }), _) => {
                     let beside = Value::Shared(origin, Share::Beside);
@@ -299,6 +307,36 @@ impl Trace {
         Value::combined(&values)
     }
 
+    /// Returns a value in another spelling, if rows can be found by that.
+    fn spelled(
+        &self,
+        value: Value,
+        spelling: Arc<dyn Evaluate>,
+        is_total: bool,
+        forms: &mut Forms,
+    ) -> Option<Value> {
+        let Value::Key { part, form, is_total: was_total } = value.owned() else { return None };
+        let is_injective = spelling.is_injective();
+        let spelled = Form::Spelled(form, spelling);
+
+        // A key that is spelled alike loses its rows too, and only events can bring them back.
+        let can_find = match self.flow {
+            _ if self.is_widened && form == 0 => {
+                // A choice among columns can take the value from another one.
+                is_total && format!("{spelled:?}") == format!("{:?}", forms[WIDE_FORM - 1])
+            }
+            Flow::Events => is_injective || !self.is_widened,
+            Flow::Stored => is_injective,
+            Flow::Retracted => false,
+        };
+        if !can_find || self.parts != 1 || embedding_of(value, forms).is_some() {
+            return None;
+        }
+        let key =
+            Value::Key { part, form: form_of(forms, spelled), is_total: was_total && is_total };
+        Some(value.origin().map_or(key, |origin| key.shared_by(origin)))
+    }
+
     /// Returns the value of an expression that chooses among copies of the key, as `coalesce` does.
     fn chosen(&self, expression: &dyn Evaluate) -> Option<Value> {
         let mut values =
@@ -307,15 +345,20 @@ impl Trace {
         values.all(|value| value == first).then_some(first)
     }
 
-    /// Returns the value of a concatenation in which the key can be found.
+    /// Returns the value of an expression among whose components the key can be found.
     fn embedded(
         &self,
         expression: &dyn Evaluate,
+        input: &Schema,
         read: &[usize],
         forms: &mut Forms,
     ) -> Option<Value> {
         let revealing = read.iter().copied().filter(|column| self.columns[*column].reveals());
-        if self.flow != Flow::Events || revealing.clone().count() != self.parts {
+        let is_composed = |column| matches!(expression.derivation(column), Derivation::Unknown);
+        if self.is_widened
+            || !revealing.clone().any(is_composed)
+            || revealing.clone().count() != self.parts
+        {
             return None;
         }
         let column_of = |part: usize| {
@@ -323,15 +366,18 @@ impl Trace {
             revealing.clone().find(|column| self.columns[*column] == key)
         };
         let columns = (0..self.parts).map(column_of).collect::<Option<Vec<usize>>>()?;
-        let embedding = Embedding::new(expression, &columns)?;
+        let embedding = Embedding::new(expression, input, &columns)?;
+        if self.flow != Flow::Events && !(self.flow == Flow::Stored && embedding.is_exact()) {
+            return None;
+        }
         let is_total = embedding.is_total();
         Some(Value::Key { part: 0, form: form_of(forms, Form::Embedded(embedding)), is_total })
     }
 }
 
-fn is_embedded(value: Value, forms: &[Form]) -> bool {
-    let Value::Key { form: form @ 1.., .. } = value.owned() else { return false };
-    matches!(forms[form - 1], Form::Embedded(_))
+fn embedding_of(value: Value, forms: &[Form]) -> Option<&Embedding> {
+    let Value::Key { form: form @ 1.., .. } = value.owned() else { return None };
+    if let Form::Embedded(embedding) = &forms[form - 1] { Some(embedding) } else { None }
 }
 
 /// Returns the number of a form. The inputs of a union must get the same for equal expressions.

@@ -25,6 +25,7 @@ use arrow::error::ArrowError;
 use super::changes::Changes;
 use super::codec::KeyCodec;
 use super::context::{Context, StepError};
+use super::erasure::Entry;
 use super::erasure_values::null_columns;
 use super::neighbourhood::{Frames, sort_keys};
 use super::reach::{Extent, Reach};
@@ -88,6 +89,31 @@ impl Frames {
         if window.descends() { self.reach.before } else { self.reach.after }
     }
 
+    /// Returns the frozen rows of the partitions that change before the edge, if a number of rows
+    /// there are open.
+    pub(super) fn frozen_near(
+        &self,
+        window: &Window,
+        edge: &Edge,
+        input: &Changes,
+        space: &Space<'_>,
+    ) -> Result<Vec<Entry>, StepError> {
+        let sorted = window.rows.consolidate(input)?;
+        let keys = window.keys_of(&sorted.changes.rows)?;
+        let altered = self.altered(window);
+        let mut frozen = Vec::new();
+        for run in by_partition(&keys.changes(&sorted)) {
+            let partition = run[0].partition;
+            if altered.rows != 0
+                && run.iter().any(|change| edge.has_passed(partition, change.row))
+                && let Some(last) = find_frozen(altered, edge, partition, space)?
+            {
+                frozen.extend(frozen_rows(edge, partition, &last, space)?);
+            }
+        }
+        Ok(frozen)
+    }
+
     /// Stores changes on both sides of the edge, and returns the changes of the open rows.
     pub(super) fn erase(
         &self,
@@ -113,14 +139,9 @@ impl Frames {
             // place of an erased one. Its values cannot be retracted, so the frozen rows go too.
             let thaws = |row| edge.has_passed(partition, row) && !edge.is_up_to(row, &last);
             if altered.rows != 0 && run.iter().any(|change| thaws(change.row)) {
-                let first = if edge.is_descending { &last[..] } else { partition };
-                space.scan_from(partition, first, &mut |row, value| {
-                    if !edge.is_up_to(row, &last) {
-                        return ControlFlow::Break(());
-                    }
-                    weights.insert(row.to_vec(), -Copies::decode(value).count);
-                    ControlFlow::Continue(())
-                })?;
+                for (row, value) in frozen_rows(edge, partition, &last, space)? {
+                    weights.insert(row, -Copies::decode(&value).count);
+                }
             }
             last_frozen.insert(partition, last);
         }
@@ -138,6 +159,25 @@ impl Frames {
         let output = self.apply_reporting(window, &changes, is_open, space, context)?;
         Ok(window.output.consolidate(&output)?.changes)
     }
+}
+
+/// Returns the rows of a partition up to the `last` frozen one.
+fn frozen_rows(
+    edge: &Edge,
+    partition: &[u8],
+    last: &[u8],
+    rows: &Space<'_>,
+) -> Result<Vec<Entry>, StorageError> {
+    let mut frozen = Vec::new();
+    let first = if edge.is_descending { last } else { partition };
+    rows.scan_from(partition, first, &mut |row, value| {
+        if !edge.is_up_to(row, last) {
+            return ControlFlow::Break(());
+        }
+        frozen.push((row.to_vec(), value.to_vec()));
+        ControlFlow::Continue(())
+    })?;
+    Ok(frozen)
 }
 
 /// Returns the latest frozen row of a partition. If the time alone decides, it ends after that.

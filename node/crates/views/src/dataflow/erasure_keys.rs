@@ -1,7 +1,7 @@
 //! Recognizes erased keys in rows, by their hashes.
 //!
 //! A key has several *forms*. Form 0 is the key itself, and each other is a
-//! [spelling](crate::fold::Derivation) of it, such as its lower case, or a text that contains it.
+//! [spelling](crate::fold::Derivation) of it, such as its lower case, or a value that has it.
 //! The number of the form is part of the hash, so that the lower case of one key is not taken
 //! for another key.
 
@@ -15,7 +15,8 @@ use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 
 use super::changes::{Changes, canonical};
-use super::erasure_columns::{Finder, Form, Forms};
+use super::erasure_columns::{Finder, Form, Forms, WIDE_FORM};
+use crate::fold::spell;
 
 /// Computes the hash of an encoded key.
 pub type HashKey = fn(&[u8]) -> KeyHash;
@@ -26,6 +27,8 @@ pub(super) struct Keys {
     pub hashes: BTreeSet<KeyHash>,
     pub hash: HashKey,
     pub forms: Forms,
+    /// True if the erasure is [widened](super::erasure_trace).
+    pub is_widened: bool,
     /// The values of the [tags](super::erasure_tags).
     pub tags: Vec<ArrayRef>,
 }
@@ -78,11 +81,20 @@ impl Keys {
     /// Returns for each row whether these columns have an erased key in this form.
     pub fn are_erased(&self, key: &[ArrayRef], form: usize) -> Result<Vec<bool>, ArrowError> {
         if let Some(Form::Embedded(embedding)) = form.checked_sub(1).map(|it| &self.forms[it]) {
-            let is_erased = |hash: &KeyHash| self.hashes.contains(hash);
-            return embedding.whole.find(&key[0], (form as u16, 0), self.hash, is_erased);
+            return Ok(embedding.search((form as u16, 0), self.hash).find(&key[0], &self.hashes));
         }
         let hashes = key_hashes(key, form, self.hash)?;
-        Ok(hashes.iter().map(|hash| self.hashes.contains(hash)).collect())
+        let mut found = Vec::from_iter(hashes.iter().map(|hash| self.hashes.contains(hash)));
+        if form == 0
+            && self.is_widened
+            && let Form::Spelled(_, spelling) = &self.forms[WIDE_FORM - 1]
+        {
+            for row in (0..found.len()).filter(|row| key[0].is_valid(*row)) {
+                let Some(spelled) = spell(&**spelling, &key[0].slice(row, 1)) else { continue };
+                found[row] |= self.are_erased(&[spelled], WIDE_FORM)?[0];
+            }
+        }
+        Ok(found)
     }
 }
 

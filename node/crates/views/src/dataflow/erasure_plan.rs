@@ -7,7 +7,7 @@ use alluvium_core::lineage::KeyHash;
 use arrow::array::ArrayRef;
 
 use super::erasure_columns::{Finder, Form, Forms};
-use super::erasure_keys::{HashKey, key_hashes};
+use super::erasure_keys::{HashKey, Keys, key_hashes};
 use super::erasure_mentions::Mention;
 use super::erasure_replay::Route;
 use super::erasure_trace::{KEEPS_VALUES, Obstacle};
@@ -16,8 +16,8 @@ use super::purge::Purge;
 use super::schedule::SchedulePart;
 use crate::fold::spell;
 
-const HAS_LONG_KEY: Obstacle = "has the key within a longer text, and can find it there only if it \
-                                is an integer or a text of up to 512 bytes";
+const HAS_LONG_KEY: Obstacle = "has the key within a larger value, and can find it there only if \
+                                it is an integer or a text of up to 512 bytes";
 const IS_DEFAULT: Obstacle = "has the key as the default of a lag or lead, so it cannot tell where \
                               that shows a deleted event";
 
@@ -30,6 +30,12 @@ pub struct ErasurePlan {
     pub rereads: bool,
     /// The parts of the key that stay in some state, because that lacks the others.
     pub kept_parts: BTreeSet<usize>,
+    /// What the state keeps of the erased events, if it has the effect [`ErasureEffect::Stays`].
+    pub remainder: Remainder,
+    /// The further sources whose events must be read again, for an outer join before a union.
+    pub reread_sources: BTreeSet<usize>,
+    /// True if the erasure is [widened](super::erasure_trace).
+    pub(super) is_widened: bool,
     /// True if the result depends on the position of the copy.
     pub(super) is_positional: bool,
     pub(super) tasks: Vec<Task>,
@@ -40,8 +46,8 @@ pub struct ErasurePlan {
     pub(super) tags: Vec<ArrayRef>,
     /// The constants that functions show in the place of a key, each after its part and form.
     pub(super) defaults: Vec<(usize, usize, ArrayRef)>,
-    /// The full joins that retract rows whose matches may be freed.
-    pub(super) full_joins: BTreeSet<NodeId>,
+    /// The outer joins that retract rows whose matches may be freed.
+    pub(super) outer_joins: BTreeSet<NodeId>,
 }
 
 /// A way in which an erasure changes a view, or leaves it as it is.
@@ -61,8 +67,20 @@ pub enum ErasureEffect {
     Neighbours,
     /// Rows with the key go from all inputs of a union.
     United,
-    /// Some rows or totals of the erased events stay.
+    /// Some state is not searched for all rows of the erased events.
     Stays,
+}
+
+/// The rows and totals of the erased events that a view keeps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Remainder {
+    /// None.
+    #[default]
+    Nothing,
+    /// Those of any events in whose rows a null or a condition has hidden the key.
+    Exceptions,
+    /// Those in some state that lacks the key.
+    Events,
 }
 
 /// A place through which changes pass. The result is input 0 of the node after the last.
@@ -121,6 +139,11 @@ pub(super) enum Guard {
     Erased(Finder),
     /// The values that the aggregates with these indexes may lack.
     Values(BTreeMap<usize, Finder>),
+    /// Those that an input of a join shows, but does not store.
+    Unstored {
+        join: NodeId,
+        side: usize,
+    },
     /// The copies that a top N lacks.
     Missing,
 }
@@ -130,6 +153,17 @@ impl ErasurePlan {
     #[must_use]
     pub fn has_tasks(&self) -> bool {
         !self.tasks.is_empty()
+    }
+
+    /// Records that some state is not searched for all rows of the erased events.
+    pub(super) fn leave(&mut self, remainder: Remainder) {
+        self.effects.insert(ErasureEffect::Stays);
+        self.remainder = self.remainder.max(remainder);
+    }
+
+    pub(super) fn keys(&self, hashes: BTreeSet<KeyHash>, hash: HashKey) -> Keys {
+        let is_widened = self.is_widened;
+        Keys { hashes, hash, forms: self.forms.clone(), is_widened, tags: self.tags.clone() }
     }
 
     /// Returns the hashes of all forms of some keys, given one array for each of their columns.
@@ -158,12 +192,14 @@ impl ErasurePlan {
         }
 
         // An open row that shows a default would be taken for a final one that mentions the key.
+        let erased = self.keys(hashes, hash);
         for (part, form, default) in &self.defaults {
             let own = hashed(from_ref(default), *form)?[0];
-            if hashes.contains(&own) || hashed(from_ref(&keys[*part]), 0)?.contains(&own) {
+            let found = erased.are_erased(from_ref(default), *form).or(Err(KEEPS_VALUES))?;
+            if found[0] || hashed(from_ref(&keys[*part]), 0)?.contains(&own) {
                 return Err(IS_DEFAULT);
             }
         }
-        Ok(hashes)
+        Ok(erased.hashes)
     }
 }

@@ -8,7 +8,7 @@ use super::erasure_keys::retracted;
 use super::erasure_plan::Task;
 use super::graph::{Graph, NodeId, Operator};
 use super::join::{Position, UnpairedRows};
-use super::state::{Copies, Space, Stored};
+use super::state::{Space, Stored};
 use super::{map, upsert};
 
 /// The way of some rows to an input of a node.
@@ -17,15 +17,35 @@ pub(super) struct Route {
     /// The node whose state has the rows, and the map that lists them.
     pub origin: NodeId,
     pub part: u16,
+    /// True for the rows that a join shows by themselves, and not in pairs.
+    is_unpaired: bool,
     /// The nodes without state in between, from the last to the first.
     through: Vec<NodeId>,
     pub node: NodeId,
     pub input: usize,
 }
 
+/// Where the rows of an input can be had again.
+#[derive(Default)]
+pub(super) struct Supply {
+    pub routes: Vec<Route>,
+    /// The joins and their sides of which the rows that cannot match are shown, but not stored.
+    pub unstored: Vec<(NodeId, usize)>,
+    /// The sources whose events must be read again.
+    pub sources: Vec<usize>,
+    /// The nodes through which those rows and events pass.
+    pub passed: Vec<NodeId>,
+}
+
 /// Returns the routes of all rows of an input, if the state has them.
 pub(super) fn routes(graph: &Graph, node: NodeId, input: usize) -> Option<Vec<Route>> {
-    let mut routes = Vec::new();
+    let Supply { routes, unstored, sources, .. } = supply(graph, node, input)?;
+    (unstored.is_empty() && sources.is_empty()).then_some(routes)
+}
+
+/// Returns where the rows of an input come from, unless an operator cannot list its own.
+pub(super) fn supply(graph: &Graph, node: NodeId, input: usize) -> Option<Supply> {
+    let mut supply = Supply::default();
     let mut open = vec![(graph.nodes[node].inputs[input], Vec::new())];
     while let Some((origin, mut through)) = open.pop() {
         let expiry = &graph.expiry;
@@ -34,27 +54,40 @@ pub(super) fn routes(graph: &Graph, node: NodeId, input: usize) -> Option<Vec<Ro
         {
             return None;
         }
-        let part = match &graph.nodes[origin].operator {
+        let route =
+            Route { origin, part: 0, is_unpaired: false, through: through.clone(), node, input };
+        let path = through.iter().copied().chain([origin]);
+        match &graph.nodes[origin].operator {
             Operator::Filter(_) | Operator::Project(_) | Operator::Unnest(_) | Operator::Union => {
                 through.push(origin);
                 open.extend(graph.nodes[origin].inputs.iter().map(|it| (*it, through.clone())));
-                continue;
             }
             Operator::Constant(_)
             | Operator::Upsert(_)
             | Operator::Mirror(_)
-            | Operator::Group(_) => 0,
-            Operator::Join(join)
-                if join.keeps_append_only()
-                    && (join.bands.is_none() || join.inputs[0].has_plain_key()) =>
-            {
-                u16::from(join.inputs[1].unpaired == UnpairedRows::Matched)
+            | Operator::Group(_) => {
+                supply.routes.push(route);
+            }
+            Operator::Source(source) => {
+                supply.sources.push(*source);
+                supply.passed.extend(path);
+            }
+            Operator::Join(join) if join.bands.is_none() || join.inputs[0].has_plain_key() => {
+                for (part, side) in (0..2).zip(&join.inputs) {
+                    if side.unpaired != UnpairedRows::Never {
+                        supply.routes.push(Route { part, is_unpaired: true, ..route.clone() });
+                    }
+                    if matches!(side.unpaired, UnpairedRows::Unmatched | UnpairedRows::Marked) {
+                        supply.unstored.push((origin, part.into()));
+                        supply.passed.extend(path.clone());
+                    }
+                }
+                supply.routes.extend(join.shows_pairs.then_some(route));
             }
             _ => return None,
-        };
-        routes.push(Route { origin, part, through, node, input });
+        }
     }
-    Some(routes)
+    Some(supply)
 }
 
 impl Route {
@@ -82,22 +115,19 @@ impl Route {
                 let rows = table.output.decode(rows.collect::<Result<Vec<_>, _>>()?)?;
                 Changes::inserting(&origin.schema, &rows)?
             }
-            Operator::Join(join) if join.shows_pairs => {
+            Operator::Join(join) if self.is_unpaired => {
+                let side = self.part.into();
+                let rows = counted(decode(graph, self.origin, side, entries)?, entries);
+                join.unpaired(&origin.schema, side, &rows, entries)?
+            }
+            Operator::Join(join) => {
                 let left = counted(decode(graph, self.origin, 0, entries)?, entries);
                 let right = Space::new(stored, self.origin as u16, 1);
                 let slice_bytes = limits.slice_bytes.min(limits.bytes_max / 8);
                 let limits = Limits { slice_bytes, ..limits.clone() };
                 join.pairs_of(&origin.schema, &left, &right, position, &mut Context::new(&limits))?
             }
-            // A semi join shows the rows that have a degree.
-            _ => {
-                let mut matched = entries.to_vec();
-                matched.retain(|(_, value)| Copies::decode(value).note != 0);
-                let rows =
-                    counted(decode(graph, self.origin, self.part.into(), &matched)?, &matched);
-                let shown = &rows.rows.columns()[..origin.schema.fields().len()];
-                Changes::of(&origin.schema, shown.to_vec(), rows.weights)?
-            }
+            _ => unreachable!("no other operator is the origin of a route"),
         };
 
         let limits = Limits { slice_bytes: usize::MAX, ..limits.clone() };

@@ -15,7 +15,7 @@ use super::context::{Context, StepError};
 use super::deferred::Deferred;
 use super::erasure::Eraser;
 use super::erasure_plan::{Guard, Port};
-use super::graph::{NodeId, Operator};
+use super::graph::{Graph, NodeId, Operator};
 use super::state::{Copies, Space};
 use super::window::Window;
 
@@ -24,10 +24,21 @@ pub(super) const TALLY_PART: u16 = 1;
 
 impl Eraser {
     /// Returns the rows that pass a port when they come again.
-    pub(super) fn admit(&self, port: Port, rows: Changes) -> Result<Changes, ArrowError> {
+    pub(super) fn admit(
+        &self,
+        graph: &Graph,
+        port: Port,
+        rows: Changes,
+    ) -> Result<Changes, ArrowError> {
         match self.plan.guards.get(&port) {
             Some(Guard::Nothing) => Ok(Changes::none(rows.rows.schema_ref())),
             Some(Guard::Erased(finder)) => self.keys.select(finder, &rows, true),
+            Some(Guard::Unstored { join, side }) => {
+                let Operator::Join(join) = &graph.nodes[*join].operator else {
+                    unreachable!("only a join has this guard")
+                };
+                join.unstored(*side, &rows)
+            }
             Some(Guard::Values(_) | Guard::Missing) | None => Ok(rows),
         }
     }

@@ -17,14 +17,15 @@ use std::iter::repeat_n;
 
 use super::erasure_columns::{Finder, Flow, Trace, Value};
 use super::erasure_mentions::{Origin, OriginKind};
-use super::erasure_plan::{Action, ErasureEffect, Guard, Port, Task};
+use super::erasure_plan::{Action, ErasureEffect, Guard, Port, Remainder, Task};
 use super::erasure_replay::routes;
 use super::erasure_trace::{KEEPS_VALUES, Obstacle, Tracer};
-use super::graph::NodeId;
+use super::graph::{NodeId, Operator};
 use super::group::Group;
 use super::join::{Join, UnpairedRows};
 use super::purge::{Map, Purge};
 use super::schedule::SchedulePart;
+use super::timer::Comparison;
 
 const HAS_FORGOTTEN: Obstacle = "keeps only the best rows or values of an input that it cannot \
                                  compute again, so it cannot replace deleted ones";
@@ -51,12 +52,12 @@ impl Tracer<'_> {
             // The row of an erased event has the result of a function too.
             let mut origins = rows.columns.iter().filter_map(|value| value.origin());
             if actions.is_empty() && !origins.all(Origin::is_side) {
-                self.plan.effects.insert(ErasureEffect::Stays);
+                self.plan.leave(Remainder::Events);
             }
             actions.push(Action::Blank(mentions));
         }
         if actions.is_empty() {
-            self.plan.effects.insert(ErasureEffect::Stays);
+            self.leave(rows);
             self.guard(port, rows, Guard::Nothing);
         }
         Ok(actions)
@@ -71,13 +72,19 @@ impl Tracer<'_> {
         rows.reveals_own().then(|| rows.finder().ok_or(KEEPS_VALUES)).transpose()
     }
 
+    /// Records that some state does not look for the erased events among these rows.
+    fn leave(&mut self, rows: &Trace) {
+        let has_all = rows.flow == Flow::Events || self.graph.has_horizon();
+        self.plan.leave(if has_all { Remainder::Events } else { self.unretracted });
+    }
+
     /// Records the effects of a search.
     fn note(&mut self, effect: ErasureEffect, finder: &Finder) {
         self.plan.effects.insert(effect);
         if !finder.is_total {
-            self.plan.effects.insert(ErasureEffect::Stays);
+            self.plan.leave(Remainder::Exceptions);
         }
-        if finder.form != 0 {
+        if finder.form != 0 || self.plan.is_widened {
             self.plan.effects.insert(ErasureEffect::Spelled);
             self.plan.rereads = true;
         }
@@ -106,10 +113,13 @@ impl Tracer<'_> {
             }
             let prefix = rows.of(lifetime.keys.keys.iter().map(|key| key.0));
             if prefix.has_mentions() {
-                return Err(HAS_FREED);
+                let finder = prefix.owned().finder().ok_or(HAS_FREED)?;
+                let map = Map::Prefixes(index);
+                self.last_tasks.push(Task::Purge(Purge { node, map, finder }));
+                continue;
             }
             match (first, prefix.finder()) {
-                (Action::Retract(own), Some(finder)) if own.form == finder.form => {
+                (Action::Retract(own), Some(finder)) if rows.are_alike(own.form, finder.form) => {
                     let map = Map::Prefixes(index);
                     self.last_tasks.push(Task::Purge(Purge { node, map, finder }));
                 }
@@ -222,7 +232,11 @@ impl Tracer<'_> {
             finders.insert(index, finder.clone());
             self.plan.tasks.push(Task::Values { node, call: index, finder });
         }
-        self.plan.effects.insert(ErasureEffect::Stays);
+        if group.key_count() == 0 && finders.len() == group.calls.len() {
+            self.plan.leave(Remainder::Nothing);
+        } else {
+            self.leave(input);
+        }
         self.guard(Port::Input(node, 0), input, Guard::Values(finders));
         Ok(())
     }
@@ -234,7 +248,21 @@ impl Tracer<'_> {
             _ => self.site(id, 0, input, true)?.map(|rows| Trace { flow: Flow::Stored, ..rows }),
         };
         let shown = self.graph.nodes[id].schema.fields().len() - 1;
+        if input.flow != Flow::Retracted && !self.drops_passed_rows(id, shown) {
+            self.unretracted = Remainder::Events;
+        }
         Ok(rows.map(|rows| rows.with([&rows.columns[..shown], &[Value::Other]].concat())))
+    }
+
+    /// Returns true if only the rows that a timer stores pass a filter on its column `mark`.
+    fn drops_passed_rows(&self, id: NodeId, mark: usize) -> bool {
+        let Operator::Timer(timer) = &self.graph.nodes[id].operator else { return false };
+        let mut readers = self.graph.nodes.iter().filter(|node| node.inputs.contains(&id));
+        matches!(timer.comparison, Comparison::Greater | Comparison::GreaterOrEqual)
+            && readers.all(|node| match &node.operator {
+                Operator::Filter(condition) => condition.is_trivial() && condition.reads(mark),
+                _ => false,
+            })
     }
 
     pub(super) fn join(&mut self, id: NodeId, join: &Join, inputs: &[Option<Trace>]) -> Traced {
@@ -309,15 +337,14 @@ impl Tracer<'_> {
         }
 
         // A row whose matches are freed would be retracted as if it had had none. A full join
-        // must tell its other input of the loss, so it goes by the stored degrees instead.
-        let loses_rows = trace.finder().is_some();
-        if join.is_full() && self.is_bounded[id] {
-            if trace.has_mentions() {
-                return Err(HAS_FREED);
-            }
-            self.plan.full_joins.insert(id);
+        // must tell its other input of the loss, and a row that mentions the key must stay, so
+        // those go by the stored degrees instead.
+        let has_degrees = input.unpaired != UnpairedRows::Never;
+        let uses_degrees = join.is_full() || (has_degrees && trace.has_mentions());
+        if uses_degrees && self.is_bounded[id] {
+            self.plan.outer_joins.insert(id);
         }
-        let can_retract = input.unpaired == UnpairedRows::Never || join.is_full() || !loses_rows;
+        let can_retract = !has_degrees || uses_degrees || trace.finder().is_none();
         let Some(mut rows) = self.site(id, side, trace, can_retract)? else { return Ok(None) };
 
         // A row with a null in its join key or span is not stored, but may be shown unpaired. An
@@ -326,6 +353,7 @@ impl Tracer<'_> {
         let is_stored = join.bands.is_none() && input.key_columns().iter().all(is_key);
         if !is_stored && matches!(input.unpaired, UnpairedRows::Unmatched | UnpairedRows::Marked) {
             rows.flow = Flow::Stored;
+            self.unretracted = self.unretracted.max(Remainder::Exceptions);
         }
         Ok(Some(rows))
     }

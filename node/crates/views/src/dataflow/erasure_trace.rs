@@ -7,26 +7,27 @@
 //! Where a horizon acts, each copy has freed other rows, so the effect of a retraction depends on
 //! its position. The first attempt therefore only [purges](super::purge) there. If other rows
 //! depend on the erased ones, the second retracts what is still open, and one copy erases for all.
+//!
+//! If some state has the key only as `lower(key)` and earlier state has it as it is, they would
+//! lose different rows. The last attempts are therefore *widened*: all state compares keys by one
+//! spelling, and the other keys with that spelling get their retained events back.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use alluvium_core::meta::erasures::KeyColumns;
 
-use super::erasure_columns::{Flow, Trace, Value};
-use super::erasure_mentions::Origin;
-use super::erasure_plan::{ErasureEffect, ErasurePlan, Guard, Port, Task};
-use super::erasure_replay::routes;
+use super::erasure_columns::{Flow, Form, Trace, Value};
+use super::erasure_plan::{ErasureEffect, ErasurePlan, Guard, Port, Remainder, Task};
+use super::erasure_unions::MIXES_ROWS;
 use super::graph::{Graph, NodeId, Operator};
-use crate::fold::is_measurement;
+use crate::fold::{Derivation, Evaluate, is_measurement};
 
 /// The reason for which a view cannot follow a `DELETE`. It completes "the view …".
 pub type Obstacle = &'static str;
 
-pub(super) const KEEPS_VALUES: Obstacle = "may have deleted values in its state, but cannot search \
-                                           them: it must store the columns of the condition \
-                                           themselves, which that must compare with = or IN";
-const MIXES_ROWS: Obstacle = "mixes the rows of the stream with others that it cannot compute \
-                              again, so it cannot tell which are those of the deleted events";
+pub(super) const KEEPS_VALUES: Obstacle = "may have deleted values in its state, but cannot search for them: that needs a condition \
+     with = or IN, on columns that the view stores in a recognizable form";
 
 /// One attempt to plan an erasure.
 pub(super) struct Tracer<'a> {
@@ -36,7 +37,11 @@ pub(super) struct Tracer<'a> {
     /// True if such nodes retract what they can.
     pub retracts: bool,
     /// True if the rows of a union are told apart by a [tag](super::erasure_tags), if it has one.
-    uses_tags: bool,
+    pub uses_tags: bool,
+    /// What the operators so far do not retract of the rows that they have passed on.
+    pub unretracted: Remainder,
+    /// True if a union gives rows back without a later guard, so that all must have been removed.
+    pub needs_all_rows: bool,
     pub plan: ErasurePlan,
     /// The tasks that follow those of all nodes.
     pub last_tasks: Vec<Task>,
@@ -49,6 +54,41 @@ impl Graph {
     /// # Errors
     /// Returns why the keys cannot be removed.
     pub fn plan_erasure(&self, sources: &KeyColumns) -> Result<ErasurePlan, Obstacle> {
+        self.plan_by(sources, None).or_else(|obstacle| {
+            let is_single = sources.values().all(|columns| columns.len() <= 1);
+            let mut spellings = self.spellings().into_iter().filter(|_| is_single);
+            spellings.find_map(|wide| self.plan_by(sources, Some(&wide)).ok()).ok_or(obstacle)
+        })
+    }
+
+    /// Returns the distinct spellings that the graph computes of any column.
+    fn spellings(&self) -> Vec<Arc<dyn Evaluate>> {
+        let mut spellings = Vec::new();
+        let mut seen = BTreeSet::new();
+        for node in &self.nodes {
+            let Operator::Project(values) = &node.operator else { continue };
+            let width = self.nodes[node.inputs[0]].schema.fields().len();
+            let computed = values.iter().filter(|value| !value.is_trivial());
+            for derivation in
+                computed.flat_map(|value| (0..width).map(|column| value.derivation(column)))
+            {
+                if let Derivation::Identity { spelling: Some(spelling), is_total: true } =
+                    derivation
+                    && seen.insert(format!("{spelling:?}"))
+                {
+                    spellings.push(spelling);
+                }
+            }
+        }
+        spellings
+    }
+
+    /// Plans an erasure, which is widened if there is a spelling for that.
+    fn plan_by(
+        &self,
+        sources: &KeyColumns,
+        wide: Option<&Arc<dyn Evaluate>>,
+    ) -> Result<ErasurePlan, Obstacle> {
         let parts = sources.values().map(Vec::len).max().unwrap_or(0);
         let seeds = BTreeMap::from_iter(sources.iter().map(|(source, columns)| {
             let key = |part| Value::Key { part, form: 0, is_total: true };
@@ -59,8 +99,16 @@ impl Graph {
             |plan: &ErasurePlan| plan.effects.iter().all(|it| *it == ErasureEffect::Rows);
         // A tag is of no use unless all state that has the key has it too.
         let attempt = |retracts| {
-            let tagged = Tracer { uses_tags: true, ..Tracer::new(self, retracts) };
-            tagged.run(&seeds, parts).or_else(|_| Tracer::new(self, retracts).run(&seeds, parts))
+            let run = |uses_tags| {
+                let mut tracer = Tracer { uses_tags, ..Tracer::new(self, retracts) };
+                tracer
+                    .plan
+                    .forms
+                    .extend(wide.map(|spelling| Form::Spelled(0, Arc::clone(spelling))));
+                tracer.plan.is_widened = wide.is_some();
+                tracer.run(&seeds, parts)
+            };
+            run(true).or_else(|_| run(false))
         };
         match attempt(false) {
             Ok(plan) if !self.has_horizon() || !plan.has_tasks() || is_apart(&plan) => Ok(plan),
@@ -98,6 +146,10 @@ impl Graph {
                 Operator::Source(source) => BTreeSet::from([*source as u16]),
                 Operator::TemporalJoin(_) | Operator::Timer(_) => reaching[node.inputs[0]].clone(),
                 Operator::Upsert(_) => BTreeSet::new(),
+                // An outer join does not retract the rows that it has not stored.
+                Operator::Join(join) if !join.keeps_append_only() && !is_bounded[id] => {
+                    inputs().filter(has_erased).flatten().copied().collect()
+                }
                 _ if node.has_state() && !is_bounded[id] => BTreeSet::new(),
                 _ => inputs().flatten().copied().collect(),
             };
@@ -121,6 +173,8 @@ impl<'a> Tracer<'a> {
             is_bounded,
             retracts,
             uses_tags: false,
+            unretracted: Remainder::Nothing,
+            needs_all_rows: false,
             plan: ErasurePlan::default(),
             last_tasks: Vec::new(),
         }
@@ -139,7 +193,13 @@ impl<'a> Tracer<'a> {
                 Operator::Source(source) => seeds.get(source).map(|seed| {
                     let value = |column| seed.get(&column).copied().unwrap_or(Value::Other);
                     let columns = (0..node.schema.fields().len()).map(value).collect();
-                    Trace { columns, parts, flow: Flow::Events, tag: None }
+                    Trace {
+                        columns,
+                        parts,
+                        flow: Flow::Events,
+                        tag: None,
+                        is_widened: self.plan.is_widened,
+                    }
                 }),
                 _ => self.through(id, &inputs)?,
             };
@@ -150,6 +210,11 @@ impl<'a> Tracer<'a> {
             for action in self.actions(Port::Input(node, 0), &result)? {
                 self.plan.tasks.push(Task::Site { node, input: 0, action, counted_by: None });
             }
+        }
+
+        let partial = [ErasureEffect::Stays, ErasureEffect::Replaced];
+        if self.needs_all_rows && partial.iter().any(|effect| self.plan.effects.contains(effect)) {
+            return Err(MIXES_ROWS);
         }
 
         // Rows are restored only once nothing more is removed.
@@ -171,8 +236,14 @@ impl<'a> Tracer<'a> {
         Ok(Some(match &node.operator {
             Operator::Filter(_) | Operator::Gate(_) => input.clone(),
             Operator::Project(columns) => {
+                let schema = &self.graph.nodes[node.inputs[0]].schema;
                 input.with(columns.iter().zip(fields).map(|(it, field)| {
-                    input.value_of(&**it, is_measurement(field.data_type()), &mut self.plan.forms)
+                    input.value_of(
+                        &**it,
+                        schema,
+                        is_measurement(field.data_type()),
+                        &mut self.plan.forms,
+                    )
                 }))
             }
             Operator::Unnest(unnest) => {
@@ -194,93 +265,12 @@ impl<'a> Tracer<'a> {
         }))
     }
 
-    /// After a union without a tag, the rows of all inputs look alike. All lose their rows with
-    /// the key, and get back those that can be computed again.
-    fn union(&mut self, id: NodeId, inputs: &[Option<Trace>]) -> Result<Trace, Obstacle> {
-        let inputs = Vec::from_iter(inputs.iter().map(|it| Some(renumbered(id, it.as_ref()?))));
-        let traced = Vec::from_iter(inputs.iter().flatten());
-        let first = traced[0];
-        let is_alike = |column: usize| {
-            let is_first = |it: &Trace| it.columns[column] == first.columns[column];
-            inputs.iter().all(|input| input.as_ref().is_some_and(is_first))
-        };
-        let columns = 0..first.columns.len();
-        if traced.iter().all(|it| it.flow == Flow::Retracted) {
-            let value =
-                |column| if is_alike(column) { first.columns[column] } else { Value::Other };
-            return Ok(first.with(columns.map(value)));
-        }
-        let mut output = first.with(columns.clone().map(|column| united_value(&traced, column)));
-        let is_key = |column| matches!(output.columns[column], Value::Key { .. });
-        let mut mixes = columns.clone().any(|column| is_key(column) && !is_alike(column));
-        let mentions = |column: usize| traced.iter().any(|it| it.of([column]).has_mentions());
-        if columns.into_iter().any(|column| mentions(column) && !is_alike(column)) {
-            return Err(MIXES_ROWS);
-        }
-
-        // A tag keeps the search away from the rows of the other inputs.
-        let is_traced = Vec::from_iter(inputs.iter().map(Option::is_some));
-        if mixes
-            && self.uses_tags
-            && traced.iter().all(|it| it.columns == first.columns)
-            && let Some((column, value)) = self.graph.tag(id, &is_traced)
-        {
-            output.columns[column] = Value::Tag;
-            output.tag = Some(self.plan.tags.len());
-            self.plan.tags.push(value);
-            mixes = false;
-        }
-
-        // Unless all inputs have events, those are filtered here when they come again.
-        if traced.iter().any(|it| it.flow != Flow::Events) {
-            if mixes {
-                return Err(MIXES_ROWS);
-            }
-            for (input, trace) in inputs.iter().enumerate() {
-                let Some(trace) = trace else { continue };
-                let guard = trace.finder().map_or(Guard::Nothing, Guard::Erased);
-                self.guard(Port::Input(id, input), trace, guard);
-            }
-            output.flow = Flow::Stored;
-        } else if mixes {
-            self.plan.rereads = true;
-            self.plan.effects.insert(ErasureEffect::United);
-            for input in (0..inputs.len()).filter(|input| inputs[*input].is_none()) {
-                let routes = routes(self.graph, id, input).ok_or(MIXES_ROWS)?;
-                self.last_tasks.extend(routes.into_iter().map(Task::Restore));
-            }
-        }
-        Ok(output)
-    }
-
     /// Sets the guard of a place, if events reach it before they are stored.
     pub fn guard(&mut self, port: Port, trace: &Trace, guard: Guard) {
         if trace.flow == Flow::Events {
             self.plan.guards.insert(port, guard);
         }
     }
-}
-
-/// Names each origin in an input of a union by its first column, so that the inputs can agree.
-fn renumbered(union: NodeId, input: &Trace) -> Trace {
-    input.with(input.columns.iter().map(|value| {
-        let Value::Shared(origin, share) = *value else { return *value };
-        let index = input.columns.iter().take_while(|it| it.origin() != Some(origin)).count();
-        Value::Shared(Origin { node: union, index, ..origin }, share)
-    }))
-}
-
-/// Returns what a column of a union has of the key.
-fn united_value(inputs: &[&Trace], column: usize) -> Value {
-    let values = inputs.iter().filter(|it| it.reveals()).map(|it| it.columns[column]);
-    let united = values.reduce(|one, other| match (one.reveals(), other.reveals()) {
-        _ if one == other => one,
-        (true, true) if one.in_some_rows() != other.in_some_rows() => Value::Computed,
-        (true, _) => one.in_some_rows(),
-        (false, true) => other.in_some_rows(),
-        (false, false) => Value::Other,
-    });
-    united.unwrap_or(Value::Other)
 }
 
 /// See [`Tracer::is_bounded`].

@@ -25,7 +25,9 @@ impl Tracer<'_> {
     pub(super) fn window(&mut self, id: NodeId, window: &Window, input: &Trace) -> Traced {
         let form = input.finder().map(|finder| finder.form);
         let partition = input.of(window.partition.keys.iter().map(|key| key.0));
-        let apart = partition.finder().filter(|it| it.is_total && Some(it.form) == form);
+        let apart = partition
+            .finder()
+            .filter(|own| own.is_total && form.is_some_and(|form| input.are_alike(own.form, form)));
         let apart = apart.filter(|_| !input.has_mentions());
         let shown = window.output.schema.fields().len() - window.functions.count();
         let output = |rows: &Trace, functions: &[Value]| {
@@ -70,7 +72,33 @@ impl Tracer<'_> {
         if self.graph.expiry.order_lag(id).is_some() {
             self.prepare_freed(id, window, &rows, &functions, first_task)?;
         }
+        if partition.has_mentions() && self.graph.frees(id) {
+            self.purge_partitions(id, window, &rows)?;
+        }
         output(&rows, &functions)
+    }
+
+    /// Purges the partitions whose key mentions an erased one. Their open rows have left them, and
+    /// the final ones must not move into the partition of the nulls.
+    fn purge_partitions(
+        &mut self,
+        node: NodeId,
+        window: &Window,
+        rows: &Trace,
+    ) -> Result<(), Obstacle> {
+        let keys = Vec::from_iter(window.partition.keys.iter().map(|key| key.0));
+        let mut finder = rows.of(keys.iter().copied()).owned().finder().ok_or(HAS_FREED)?;
+        if matches!(window.functions, Functions::Running(_)) {
+            let finder = finder.clone();
+            self.last_tasks.push(Task::Purge(Purge { node, map: Map::Subtotals, finder }));
+        }
+
+        // The last task is the one that puts nulls into the rows.
+        finder.copies.iter_mut().flatten().for_each(|column| *column = keys[*column]);
+        let map = Map::Rows { input: 0, counted_by: None };
+        let last = self.plan.tasks.len() - 1;
+        self.plan.tasks.insert(last, Task::Purge(Purge { node, map, finder }));
+        Ok(())
     }
 
     /// Lets retained events take the places of erased rows in a top N.
@@ -96,16 +124,7 @@ impl Tracer<'_> {
         first_task: usize,
     ) -> Result<(), Obstacle> {
         self.plan.effects.insert(ErasureEffect::Neighbours);
-        let totals = match &window.functions {
-            Functions::Running(totals) => totals,
-            // A null can reorder peers, and so exchange an open row with a frozen one.
-            Functions::Frames(frames)
-                if rows.has_mentions() && frames.altered(window).rows != 0 =>
-            {
-                return Err(HAS_FREED);
-            }
-            _ => return Ok(()),
-        };
+        let Functions::Running(totals) = &window.functions else { return Ok(()) };
 
         // The state of a `min` or a `max` is its value.
         let keys = rows.of(window.peers.keys.iter().map(|key| key.0)).columns;
@@ -118,7 +137,7 @@ impl Tracer<'_> {
 
         // A subtotal outlasts its rows, so it must not be under a spelling of their key.
         let partition = rows.with(partition.iter().copied());
-        if partition.reveals() && partition.partial_key().is_none() {
+        if partition.reveals_own() && partition.partial_key().is_none() {
             return Err(HAS_FREED);
         }
 
@@ -141,7 +160,8 @@ impl Tracer<'_> {
         let rows = Trace { flow: Flow::Stored, ..rows.clone() };
         let values = expressions(window).into_iter().zip(fields).map(|(function, field)| {
             let is_measurement = is_measurement(field.data_type());
-            let value = rows.value_of(function?, is_measurement, &mut self.plan.forms);
+            let value =
+                rows.value_of(function?, &window.rows.schema, is_measurement, &mut self.plan.forms);
             value.reveals().then_some(value)
         });
         values.map(|value| value.unwrap_or(Value::Other)).collect()

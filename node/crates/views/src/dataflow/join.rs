@@ -47,6 +47,7 @@ use super::changes::{Changes, nullable, take_all};
 use super::codec::{KeyCodec, RowCodec, ascending};
 use super::context::{Context, StepError};
 use super::deferred::{Deferred, malformed_position};
+use super::erasure_joins::stored_degrees;
 use super::fingerprint::keys_text;
 use super::map;
 use super::state::{Copies, ENTRY_OVERHEAD, Space};
@@ -128,11 +129,11 @@ struct Matches {
 }
 
 /// An insertion or retraction of a row that the result may show unpaired.
-struct UnpairedChange {
+pub(super) struct UnpairedChange {
     /// The index of the row in its batch.
-    row: u32,
-    weight: i64,
-    has_match: bool,
+    pub row: u32,
+    pub weight: i64,
+    pub has_match: bool,
 }
 
 impl JoinInput {
@@ -275,7 +276,11 @@ impl Join {
     }
 
     /// Sorts the changes of an input by key, and finds those that can match.
-    fn changed_rows(&self, side: usize, changes: &Changes) -> Result<ChangedRows, ArrowError> {
+    pub(super) fn changed_rows(
+        &self,
+        side: usize,
+        changes: &Changes,
+    ) -> Result<ChangedRows, ArrowError> {
         let input = &self.inputs[side];
         let sorted = input.rows.consolidate(changes)?;
         let rows = &sorted.changes.rows;
@@ -455,7 +460,7 @@ impl Join {
     }
 
     /// Returns the effect of changes to `rows` on the unpaired rows that the result shows.
-    fn show_unpaired(
+    pub(super) fn show_unpaired(
         &self,
         schema: &SchemaRef,
         side: usize,
@@ -539,21 +544,6 @@ fn read(
     let candidates = Candidates::read(changed, other, &extent)?;
     context.spend(candidates.bytes)?;
     Ok(candidates)
-}
-
-/// Replaces the degrees of retracted rows by the stored ones, which also count freed matches.
-fn stored_degrees(
-    changed: &ChangedRows,
-    degrees: &[i64],
-    space: &Space<'_>,
-) -> Result<Vec<i64>, StepError> {
-    let mut degrees = degrees.to_vec();
-    for (row, key) in changed.entry_keys().filter(|it| changed.sorted.changes.weights[it.0] < 0) {
-        if let Some(value) = &space.get(&[&key])?[0] {
-            degrees[row] = Copies::decode(value).note;
-        }
-    }
-    Ok(degrees)
 }
 
 /// Concatenates parts of the result. The pairs still have the fields of the inputs.

@@ -89,7 +89,7 @@ impl<'a> Purpose<'a> {
 
     /// See [`Context::lacks_matches`].
     fn lacks_matches(self, node: NodeId) -> bool {
-        self.revision().is_some_and(|it| it.eraser.plan.full_joins.contains(&node))
+        self.revision().is_some_and(|it| it.eraser.plan.outer_joins.contains(&node))
     }
 
     /// Returns the erasure, if the rows of the step come again.
@@ -104,8 +104,8 @@ impl<'a> Purpose<'a> {
 
     /// Returns the part of a node's output that goes on.
     fn pass(self, node: NodeId, output: Changes) -> Result<Changes, ArrowError> {
-        match self.restorer() {
-            Some(eraser) => eraser.admit(Port::Output(node), output),
+        match self.revision().filter(|revision| revision.is_restoring) {
+            Some(revision) => revision.eraser.admit(revision.graph, Port::Output(node), output),
             None => Ok(output),
         }
     }

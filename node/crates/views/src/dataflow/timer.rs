@@ -64,7 +64,7 @@ pub struct Threshold {
 #[derive(Debug)]
 pub struct Timer {
     column: usize,
-    comparison: Comparison,
+    pub(super) comparison: Comparison,
     threshold: Threshold,
     values: KeyCodec,
     pub(super) rows: RowCodec,

@@ -8,7 +8,7 @@ use alluvium_core::view::ViewOptions;
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
-use super::concatenation::Operand;
+use super::component::Component;
 use super::derivation::Derivation;
 use super::error::DefinitionError;
 use super::layout::Layout;
@@ -45,9 +45,11 @@ pub trait Evaluate: Send + Sync + Debug {
         false
     }
 
-    /// Returns the operands, if the expression is known to concatenate texts.
-    fn operands(&self) -> Option<Vec<Operand>> {
-        None
+    /// Returns the values from which the expression is known to compose a text, an array, a struct
+    /// or JSON.
+    fn components(&self, input: &Schema) -> Vec<Component> {
+        let _ = input;
+        Vec::new()
     }
 
     /// Returns some input columns, if the value is known to be null or that of one of them.

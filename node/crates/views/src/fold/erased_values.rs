@@ -3,14 +3,15 @@
 //! A set or `top_k` loses the erased values, and the replay gives it only events that have one. An
 //! aggregate that one row decides becomes empty if that row has one, and gets all events again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::lineage::{ErasedKeys, KeyHash};
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::{and, cast};
 
-use super::concatenation::Concatenation;
 use super::definition::{AggregateColumn, Definition, Evaluate, EvaluateError};
+use super::embedding::Search;
 use super::error::{CorruptState, FoldError};
 use super::inherit::{HashKey, KeyHasher, Never, failed};
 use crate::aggregate::{Aggregate, AggregateCall, StateError, States};
@@ -22,6 +23,8 @@ pub(super) struct ErasedValues {
     definition: Arc<Definition>,
     hasher: KeyHasher,
     keys: ErasedKeys,
+    /// The searches in those arguments that have the keys among their components.
+    searches: BTreeMap<(u16, u16), Search>,
 }
 
 /// The filter that passes the events which give an aggregate an erased value.
@@ -74,7 +77,17 @@ impl ErasedValues {
             return Err(CorruptState::OTHER_DEFINITION);
         }
         let hasher = KeyHasher::new(Arc::clone(definition), keys, hash)?;
-        Ok(ErasedValues { definition: Arc::clone(definition), hasher, keys: keys.clone() })
+        let searches = BTreeMap::from_iter(keys.arguments.iter().filter_map(|place| {
+            let column = &definition.aggregates[usize::from(place.0)];
+            let components = column.arguments[usize::from(place.1)].components(&definition.input);
+            Some((*place, Search::of(components, *place, &keys.hashes, hash)?))
+        }));
+        Ok(ErasedValues {
+            definition: Arc::clone(definition),
+            hasher,
+            keys: keys.clone(),
+            searches,
+        })
     }
 
     /// Appends the state of an aggregate without the erased values. `scratch` is of that aggregate.
@@ -160,8 +173,8 @@ impl ErasedValues {
     ) -> Result<Vec<bool>, EvaluateError> {
         let is_erased = |hash: &KeyHash| self.keys.hashes.contains(hash);
         let column = &self.definition.aggregates[usize::from(place.0)];
-        if let Some(whole) = Concatenation::of(&*column.arguments[usize::from(place.1)]) {
-            return whole.find(values, place, self.hasher.hash, is_erased).map_err(failed);
+        if let Some(search) = self.searches.get(&place) {
+            return Ok(search.find(values, &self.keys.hashes));
         }
 
         // A classifier stores its labels as texts, whatever their type is.

@@ -13,8 +13,8 @@ use alluvium_core::view::OnError;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::{and, cast};
 
-use super::concatenation::Concatenation;
 use super::definition::{Definition, Evaluate, EvaluateError};
+use super::embedding::Search;
 use super::erased_values::ErasedValues;
 use super::error::{CorruptState, DefinitionError, FoldError};
 use super::layout::Layout;
@@ -330,42 +330,40 @@ impl Replay {
 struct ErasedGroups {
     hasher: KeyHasher,
     keys: ErasedKeys,
-    /// Set if the only hashed grouping key has the erased keys within a longer text.
-    concatenation: Option<Concatenation>,
+    /// Set if the only hashed grouping key has the erased keys among its components.
+    search: Option<Search>,
 }
 
 impl ErasedGroups {
     fn new(hasher: KeyHasher, keys: ErasedKeys) -> ErasedGroups {
-        let concatenation = match hasher.places[..] {
-            [place] => Concatenation::of(hasher.expression(place)),
+        let search = match hasher.places[..] {
+            [place] => {
+                let components =
+                    hasher.expression(place).components(&hasher.layout.definition.input);
+                Search::of(components, (0, 0), &keys.hashes, hasher.hash)
+            }
             _ => None,
         };
-        ErasedGroups { hasher, keys, concatenation }
+        ErasedGroups { hasher, keys, search }
     }
 
     /// Returns true if the encoded key at the start of `key` is that of an erased group.
     fn has_key(&self, key: &[u8]) -> Result<bool, FoldError> {
-        let Some(concatenation) = &self.concatenation else {
+        let Some(search) = &self.search else {
             return Ok(self.keys.hashes.contains(&self.hasher.of_key(key)?));
         };
         let Layout { codec, order, .. } = &*self.hasher.layout;
         let values = codec.decode([&key[..codec.prefix_len(key, order.len())?]].into_iter())?;
-        let found = self.find(concatenation, &values[self.hasher.places[0]]);
-        Ok(found.map_err(|error| FoldError::Damaged { reason: error.reason })?[0])
+        Ok(search.find(&values[self.hasher.places[0]], &self.keys.hashes)[0])
     }
 
     /// Returns for each event whether its group is erased.
     fn has_events(&self, rows: &RecordBatch) -> Result<Vec<bool>, EvaluateError> {
-        if let Some(concatenation) = &self.concatenation {
-            let texts = self.hasher.expression(self.hasher.places[0]).evaluate(rows)?;
-            return self.find(concatenation, &texts);
+        if let Some(search) = &self.search {
+            let values = self.hasher.expression(self.hasher.places[0]).evaluate(rows)?;
+            return Ok(search.find(&values, &self.keys.hashes));
         }
         Ok(self.hasher.of_events(rows)?.iter().map(|it| self.keys.hashes.contains(it)).collect())
-    }
-
-    fn find(&self, whole: &Concatenation, texts: &ArrayRef) -> Result<Vec<bool>, EvaluateError> {
-        let is_erased = |hash: &KeyHash| self.keys.hashes.contains(hash);
-        whole.find(texts, (0, 0), self.hasher.hash, is_erased).map_err(failed)
     }
 }
 

@@ -19,9 +19,10 @@ mod ahead;
 mod apply;
 mod assemble;
 mod checkpoint;
-mod concatenation;
+mod component;
 mod definition;
 mod derivation;
+mod embedding;
 mod erased_values;
 mod error;
 mod evaluate;
@@ -38,6 +39,7 @@ mod session;
 mod spill;
 mod state;
 mod stored;
+mod text_pattern;
 mod tombstones;
 pub(crate) mod watermark;
 
@@ -45,11 +47,12 @@ pub(crate) mod watermark;
 mod tests;
 
 pub use assemble::pane_length;
-pub use concatenation::{Embedding, Operand};
+pub use component::{Component, Location, PathStep};
 pub use definition::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
 };
 pub use derivation::{Derivation, is_measurement, spell};
+pub use embedding::Embedding;
 pub use erased_values::{is_decided_by_one_row, value_hashes};
 pub use error::{CorruptState, DefinitionError, FoldError, StoredError};
 pub use inherit::{Conversion, HashKey, KeyHasher, Replay};
@@ -60,3 +63,4 @@ pub use row::{Counts, StoredProgress};
 pub use selection::{Comparison, Condition, Selection};
 pub use state::{Folded, Limits, Progress, QUARANTINED_MAX, ViewState};
 pub use stored::{Checkpoint, KeyRange, Quarantined, StoredGroups, Visit, group_hash};
+pub use text_pattern::{TextPattern, Token};

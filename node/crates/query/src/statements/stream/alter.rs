@@ -22,7 +22,7 @@ use crate::statements::block;
 use crate::statements::catalog;
 use crate::statements::stream::definition;
 use crate::statements::view::binding::Binder;
-use crate::statements::view::dataflow_history;
+use crate::statements::view::{dataflow_history, erasure_warnings};
 use crate::transaction::KeptCause;
 
 /// The number of times that a change is prepared. Each failed attempt means that another change has
@@ -69,7 +69,12 @@ pub(crate) async fn alter_stream(
             // A committed `DELETE` changes the definition of its stream.
             continue;
         }
+        let gains_retention =
+            definition.retention.is_some() && stream.definition.retention.is_none();
         if propose(context, &stream, &binder, definition, readers, attempt).await? {
+            if gains_retention {
+                done.notices.extend(erasure_warnings::of_stream(context, &stream));
+            }
             break;
         }
     }

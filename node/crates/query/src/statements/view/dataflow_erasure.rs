@@ -19,7 +19,7 @@ use alluvium_core::view::View;
 use alluvium_dataflow::maintainer::frontiers;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{ErasureEffect, ErasurePlan, Obstacle, Operator};
+use alluvium_views::dataflow::{ErasureEffect, ErasurePlan, Obstacle, Operator, Remainder};
 use alluvium_views::fold::is_measurement;
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
@@ -56,7 +56,7 @@ struct Effect {
     kept: BTreeSet<String>,
     /// The other streams whose sources are among those, because of a union.
     united: BTreeSet<String>,
-    /// If some go on counting the deleted events, the columns that those read.
+    /// If some may go on counting the deleted events, the columns that those read.
     counted: Option<BTreeSet<String>>,
 }
 
@@ -90,7 +90,9 @@ pub(crate) async fn plan(
         }
 
         // The history may have rows to erase even if the statement has found no event.
-        let effect = effect_on(&dataflow, stream.id, condition.as_ref(), keys.as_ref(), &holds);
+        let has_expired = |stream: &Stream| holds.has_released(stream.id);
+        let effect =
+            effect_on(&dataflow, stream.id, condition.as_ref(), keys.as_ref(), &has_expired);
         match &effect {
             Ok(effect) => plan.notices.extend(effect.notices(name, &dataflow)),
             Err(obstacle) => plan.notices.push(skip(context, name, obstacle)?),
@@ -175,13 +177,19 @@ impl Plan {
     }
 }
 
+/// Returns true if a dataflow would refuse to erase these keys, once retention has deleted events.
+pub(super) fn is_unsearchable(plan: &DataflowPlan, stream: StreamId, keys: &NamedKeys) -> bool {
+    let expires = |stream: &Stream| stream.definition.retention.is_some();
+    effect_on(plan, stream, None, Some(keys), &expires).is_err()
+}
+
 /// Decides what a dataflow does.
 fn effect_on(
     plan: &DataflowPlan,
     stream: StreamId,
     condition: Option<&Condition>,
     keys: Option<&NamedKeys>,
-    holds: &Holds,
+    has_expired: &dyn Fn(&Stream) -> bool,
 ) -> Result<Effect, Obstacle> {
     let sources = sources_over(plan, stream);
 
@@ -192,10 +200,11 @@ fn effect_on(
             effect.erased.extend(key_columns(keys, schema).map(|it| (*source as u16, it)));
         }
         effect.plan = plan.graph.plan_erasure(&effect.erased).or_else(|_| {
-            effect.add_united(plan, keys, holds)?;
+            effect.add_united(plan, keys, has_expired)?;
             let united = plan.graph.plan_erasure(&effect.erased);
             united.or_else(|obstacle| effect.find_joined_column(plan, keys).ok_or(obstacle))
         })?;
+        effect.add_rereads(plan, keys, has_expired)?;
         if effect.plan.has_tasks() {
             effect.hashes = effect.plan.hashes(&Vec::from_iter(keys.values().cloned()), sha256)?;
         }
@@ -204,7 +213,7 @@ fn effect_on(
         let kept = effect.plan.kept_parts.iter().filter_map(|part| keys.keys().nth(*part));
         effect.kept = kept.cloned().collect();
         if let Some(keys) = narrowed(keys, &effect.kept, |name| fixed_value(plan, stream, name))
-            && let Ok(narrow) = effect_on(plan, stream, condition, Some(&keys), holds)
+            && let Ok(narrow) = effect_on(plan, stream, condition, Some(&keys), has_expired)
             && narrow.united.is_empty()
         {
             return Ok(narrow);
@@ -219,6 +228,7 @@ fn effect_on(
         let has_keys = effect.erased.get(&(source as u16)).is_some_and(|it| !it.is_empty());
         if !has_keys {
             plan.graph.check_counting(source, &read)?;
+            effect.plan.remainder = Remainder::Events;
         }
         if !has_keys || effect.plan.effects.contains(&ErasureEffect::Stays) {
             let others = schema.fields().iter().enumerate().filter(|it| !read.contains(&it.0));
@@ -290,7 +300,7 @@ impl Effect {
         &mut self,
         plan: &DataflowPlan,
         keys: &NamedKeys,
-        holds: &Holds,
+        has_expired: &dyn Fn(&Stream) -> bool,
     ) -> Result<(), Obstacle> {
         let united = plan.graph.united_with(&self.erased);
         let are_numbers = keys.values().all(|values| is_measurement(values.data_type()));
@@ -301,7 +311,7 @@ impl Effect {
             }
             let stream = &plan.streams[plan.scans[source].stream];
             let columns = key_columns(keys, schema);
-            let is_whole = rereads_all && !holds.has_released(stream.id);
+            let is_whole = rereads_all && !has_expired(stream);
             if columns.is_none() && are_numbers && !is_whole {
                 return Err(MIXES_NUMBERS);
             }
@@ -309,6 +319,26 @@ impl Effect {
             self.united.insert(stream.definition.name.clone());
         }
         Ok(())
+    }
+
+    /// Adds the sources of the rows that an outer join before a union shows, but has not stored.
+    fn add_rereads(
+        &mut self,
+        plan: &DataflowPlan,
+        keys: &NamedKeys,
+        has_expired: &dyn Fn(&Stream) -> bool,
+    ) -> Result<(), Obstacle> {
+        let are_numbers = keys.values().all(|values| is_measurement(values.data_type()));
+        for source in &self.plan.reread_sources {
+            let stream = &plan.streams[plan.scans[*source].stream];
+            if are_numbers && (has_expired(stream) || !plan.graph.can_reread()) {
+                return Err(MIXES_NUMBERS);
+            }
+            self.erased.entry(*source as u16).or_default();
+        }
+
+        // The copies plan with these sources too.
+        plan.graph.plan_erasure(&self.erased).map(drop)
     }
 
     /// Finds the column in which the other input of a full join has the key under another name.
@@ -378,7 +408,14 @@ impl Effect {
             ));
         }
         notices.extend(parts_notice(name, &self.kept));
-        notices.extend(self.counted.as_ref().map(|columns| counting_notice(name, columns)));
+        match (self.plan.remainder, &self.counted) {
+            (Remainder::Events, Some(columns)) => notices.push(counting_notice(name, columns)),
+            (Remainder::Exceptions, _) => notices.push(format!(
+                "view \"{name}\" goes on counting such an event only if its row was stored without \
+                 the key, as a NULL in an operand or join key, or a CASE, can cause"
+            )),
+            (Remainder::Nothing | Remainder::Events, _) => {}
+        }
         notices
     }
 }

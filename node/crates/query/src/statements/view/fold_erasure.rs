@@ -3,7 +3,7 @@
 //! The events may be gone, so this goes by the definition and by the keys that the condition names:
 //!
 //! - If the fold groups by spellings of those columns, the groups with the keys' spellings go.
-//!   So do those whose key is a concatenation that contains one.
+//!   So do those whose key has one among its components.
 //! - Otherwise the groups stay, and the keys leave the aggregates that have them among their
 //!   values.
 
@@ -68,7 +68,7 @@ pub(super) struct Planner<'a> {
 enum Holding<'a> {
     Nothing,
     Key(Spelled<'a>),
-    /// All of them, within a longer text.
+    /// All of them, among its components.
     Embedded(Embedding),
     /// It may reveal them, but cannot be searched.
     Unknown,
@@ -100,8 +100,8 @@ impl<'a> Planner<'a> {
             Err(Failure::Broken(error)) => return Err(error),
             Err(Failure::Unsearchable(place)) => {
                 let obstacle = format!(
-                    "may have deleted values in {place}, but cannot search them: it must store the \
-                     columns of the condition themselves, which that must compare with = or IN"
+                    "may have deleted values in {place}, but cannot search for them: that needs a \
+                     condition with = or IN, on columns that the view stores in a recognizable form"
                 );
                 let notices = vec![skip(context, self.name, &obstacle)?];
                 return Ok(Effect { counts: true, notices, ..Effect::default() });
@@ -113,6 +113,11 @@ impl<'a> Planner<'a> {
         let keys = self.keys.and_then(|keys| narrowed(keys, &effect.kept, fixed));
         let narrow = keys.and_then(|keys| Planner { keys: Some(&keys), ..*self }.effect().ok());
         Ok(narrow.unwrap_or(effect))
+    }
+
+    /// Returns true if the fold would refuse the statement.
+    pub fn is_unsearchable(&self) -> bool {
+        matches!(self.effect(), Err(Failure::Unsearchable(_)))
     }
 
     fn effect(&self) -> Result<Effect, Failure> {
@@ -151,9 +156,10 @@ impl<'a> Planner<'a> {
         let loses_groups = !groups.is_empty() && missing.is_empty();
         let is_total = groups.values().all(|key| key.is_total);
 
-        if let [(index, embedding)] = &embedded[..]
+        let is_alone = embedded.len() == 1 && !has_unknown;
+        if let Some((index, embedding)) =
+            embedded.iter().find(|(_, own)| is_alone || own.is_total())
             && !loses_groups
-            && !has_unknown
         {
             return self.without_embedding_groups(*index, embedding);
         }
@@ -216,7 +222,8 @@ impl<'a> Planner<'a> {
         }
         let hashes = BTreeSet::from_iter(self.embedded_hashes(embedding, (0, 0))?);
         let erased = ErasedKeys { columns: [index].into(), hashes, ..ErasedKeys::default() };
-        let notices = vec![groups_notice(self.name), spelling_notice(self.name)];
+        let mut notices = vec![groups_notice(self.name)];
+        notices.extend((!embedding.is_exact()).then(|| spelling_notice(self.name)));
         Ok(Effect { erased, rereads: true, counts, notices, ..Effect::default() })
     }
 
@@ -232,7 +239,7 @@ impl<'a> Planner<'a> {
 
     fn embedding(&self, expression: &dyn Evaluate) -> Option<Embedding> {
         let columns = self.keys?.keys().map(|name| self.fold.input.index_of(name).ok());
-        Embedding::new(expression, &columns.collect::<Option<Vec<usize>>>()?)
+        Embedding::new(expression, &self.fold.input, &columns.collect::<Option<Vec<usize>>>()?)
     }
 
     fn holding(&self, expression: &dyn Evaluate, data_type: &DataType) -> Holding<'a> {

@@ -9,6 +9,7 @@ pub(crate) mod dataflow_history;
 mod dataflow_measures;
 mod deleted_rows;
 pub(crate) mod erasure;
+pub(crate) mod erasure_warnings;
 mod fold_erasure;
 pub(crate) mod healing;
 pub mod history;
@@ -147,6 +148,7 @@ pub(crate) async fn create_view(
     }
     done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.growth_notice(&name)));
     done.notices.extend(maintenance::retention_notices(&definition, &compiled, &views));
+    done.notices.extend(erasure_warnings::of_view(&name, &compiled));
     done.notices.extend(finality_notice(&definition, &compiled));
     done.notices.extend(compiled.dataflow.iter().flat_map(|plan| temporal_readers::notices(plan)));
     if compiled.is_outdated {

@@ -14,7 +14,7 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::Tree;
 use alluvium_views::fingerprint::hash;
 use alluvium_views::fold::{
-    AggregateColumn, Definition, Derivation, Evaluate, EvaluateError, GroupBy, Operand, Window,
+    AggregateColumn, Component, Definition, Derivation, Evaluate, EvaluateError, GroupBy, Window,
     WindowKind,
 };
 use arrow::array::{ArrayRef, RecordBatch, new_empty_array};
@@ -33,7 +33,8 @@ use datafusion::physical_expr::{PhysicalExpr, expressions};
 
 use super::aggregate_calls::{Call, call_of, grouping_sets_refusal};
 use super::flatten::flatten;
-use crate::views::derivation::{choices, derivation, is_injective, operands};
+use crate::views::components::components;
+use crate::views::derivation::{choices, derivation, is_injective};
 use crate::views::evaluate_error;
 use crate::views::placeholder::stream_of;
 use crate::views::validation;
@@ -115,8 +116,8 @@ impl Evaluate for Physical {
         is_injective(&self.0)
     }
 
-    fn operands(&self) -> Option<Vec<Operand>> {
-        operands(&self.0, |operand| Arc::new(Physical(operand)))
+    fn components(&self, input: &Schema) -> Vec<Component> {
+        components(&self.0, input, |value| Arc::new(Physical(value)))
     }
 
     fn choices(&self) -> Option<Vec<usize>> {

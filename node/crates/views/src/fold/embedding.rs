@@ -1,0 +1,176 @@
+//! Finds an erased key within a value that has other [components](super::component) too, such as
+//! `customer || ':' || item` or a JSON object.
+//!
+//! The others are unknown, so the statement cannot hash the whole value. It hashes the numbers of
+//! the components that have the key, and a chain over their texts:
+//!
+//! ```text
+//! h₀ = hash(place)        hₙ = hash(hₙ₋₁ | text of the nth of those components)
+//! ```
+//!
+//! A replica takes each stored value apart in every possible way, and follows the chains.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use alluvium_core::lineage::KeyHash;
+use arrow::array::{Array, ArrayRef};
+use arrow::datatypes::Schema;
+
+use super::component::{Component, Location, text_of};
+use super::definition::Evaluate;
+use super::derivation::{Derivation, spell};
+use super::inherit::HashKey;
+use super::text_pattern::KEY_BYTES_MAX;
+
+/// The place of a key in a composed value: one component for each part, by its number.
+#[derive(Clone, Debug)]
+pub struct Embedding(BTreeMap<usize, KeyComponent>);
+
+#[derive(Clone, Debug)]
+struct KeyComponent {
+    part: usize,
+    spelling: Option<Arc<dyn Evaluate>>,
+    /// True if the value of every event has it.
+    is_total: bool,
+    location: Location,
+}
+
+/// The search for erased keys in the values of one expression.
+#[derive(Debug)]
+pub(crate) struct Search {
+    locations: Vec<Location>,
+    start: KeyHash,
+    hash: HashKey,
+}
+
+impl Embedding {
+    /// Returns the place of a key whose parts are in these columns of `input`, if each part can be
+    /// told from its neighbours.
+    pub fn new(expression: &dyn Evaluate, input: &Schema, columns: &[usize]) -> Option<Embedding> {
+        let components = expression.components(input);
+        let parts = columns.iter().enumerate();
+        let found = parts.map(|(part, column)| KeyComponent::find(&components, part, *column));
+        found.collect::<Option<_>>().filter(|_| !columns.is_empty()).map(Embedding)
+    }
+
+    /// Returns false if a null or a condition can leave an event's value without its key.
+    #[must_use]
+    pub fn is_total(&self) -> bool {
+        self.0.values().all(|component| component.is_total)
+    }
+
+    /// Returns true if no value of another key is taken for one of an erased key.
+    #[must_use]
+    pub fn is_exact(&self) -> bool {
+        self.0.values().all(|component| {
+            component.location.pattern.is_unambiguous()
+                && component.spelling.as_ref().is_none_or(|spelling| spelling.is_injective())
+        })
+    }
+
+    /// Returns true if the value is an array, a struct or JSON.
+    pub(crate) fn is_nested(&self) -> bool {
+        self.0.values().any(|component| !component.location.path.is_empty())
+    }
+
+    /// Returns the hashes of some keys, given one array for each of their parts, unless one could
+    /// not be found. `place` tells the expressions of one view apart.
+    pub fn hashes(
+        &self,
+        keys: &[ArrayRef],
+        place: (u16, u16),
+        hash: HashKey,
+    ) -> Option<Vec<KeyHash>> {
+        let start = chain_start(place, hash);
+        let mut hashes = Vec::from_iter(self.0.keys().map(|number| marker(start, *number, hash)));
+        for row in 0..keys[0].len() {
+            let mut link = start;
+            for component in self.0.values() {
+                link = next_link(link, &component.text(&keys[component.part].slice(row, 1))?, hash);
+                hashes.push(link);
+            }
+        }
+        Some(hashes)
+    }
+
+    pub(crate) fn search(&self, place: (u16, u16), hash: HashKey) -> Search {
+        let locations = self.0.values().map(|component| component.location.clone()).collect();
+        Search { locations, start: chain_start(place, hash), hash }
+    }
+}
+
+impl KeyComponent {
+    /// Returns a component, and its number, that has a column whenever any other reveals it.
+    fn find(components: &[Component], part: usize, column: usize) -> Option<(usize, KeyComponent)> {
+        let derivations = components.iter().map(|component| component.value.derivation(column));
+        let mut revealing = Vec::from_iter(derivations.enumerate());
+        revealing.retain(|(_, derivation)| !matches!(derivation, Derivation::Part));
+        let is_alone = revealing.len() == 1;
+        revealing.into_iter().find_map(|(number, derivation)| {
+            let Derivation::Identity { spelling, is_total } = derivation else { return None };
+            let location = components[number].location.clone();
+            let is_total = is_total && !location.may_vanish;
+            let can_be_found = location.pattern.is_delimited() && (is_total || is_alone);
+            can_be_found.then_some((number, KeyComponent { part, spelling, is_total, location }))
+        })
+    }
+
+    /// Returns the text for one key, if it is certain how the expression prints it.
+    fn text(&self, key: &ArrayRef) -> Option<String> {
+        let value = match &self.spelling {
+            Some(spelling) => spell(&**spelling, key)?,
+            None => Arc::clone(key),
+        };
+        let is_plain = value.data_type().is_string() || value.data_type().is_integer();
+        let fits = |text: &String| self.location.pattern.is_empty() || text.len() <= KEY_BYTES_MAX;
+        text_of(&value).filter(|text| is_plain && fits(text))
+    }
+}
+
+impl Search {
+    /// Returns the search for which [`Embedding::hashes`] has given `hashes`, if it has.
+    pub fn of(
+        components: Vec<Component>,
+        place: (u16, u16),
+        hashes: &BTreeSet<KeyHash>,
+        hash: HashKey,
+    ) -> Option<Search> {
+        let start = chain_start(place, hash);
+        let numbered = components.into_iter().enumerate();
+        let marked = numbered.filter(|(number, _)| hashes.contains(&marker(start, *number, hash)));
+        let locations = Vec::from_iter(marked.map(|(_, component)| component.location));
+        (!locations.is_empty()).then_some(Search { locations, start, hash })
+    }
+
+    /// Returns for each value whether it may have been made from an erased key.
+    pub fn find(&self, values: &ArrayRef, hashes: &BTreeSet<KeyHash>) -> Vec<bool> {
+        (0..values.len()).map(|row| self.has_key(values, row, hashes)).collect()
+    }
+
+    fn has_key(&self, values: &ArrayRef, row: usize, hashes: &BTreeSet<KeyHash>) -> bool {
+        let mut links = BTreeSet::from([self.start]);
+        for location in &self.locations {
+            let Some(text) = location.text(values, row) else { return false };
+            let earlier = std::mem::take(&mut links);
+            location.pattern.split(&text, |part| {
+                let next = earlier.iter().map(|link| next_link(*link, part, self.hash));
+                links.extend(next.filter(|link| hashes.contains(link)));
+            });
+        }
+        !links.is_empty()
+    }
+}
+
+fn chain_start(place: (u16, u16), hash: HashKey) -> KeyHash {
+    hash(&[&b"components"[..], &place.0.to_le_bytes(), &place.1.to_le_bytes()].concat())
+}
+
+fn next_link(link: KeyHash, text: &str, hash: HashKey) -> KeyHash {
+    hash(&[&link[..], text.as_bytes()].concat())
+}
+
+/// Returns the hash which says that the component with this number has a part of the key.
+fn marker(start: KeyHash, number: usize, hash: HashKey) -> KeyHash {
+    hash(&[&(number as u64).to_le_bytes()[..], &start].concat())
+}
