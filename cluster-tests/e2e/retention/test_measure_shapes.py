@@ -67,6 +67,45 @@ class MeasureShapes(MeasureCase):
         node.sql("DELETE FROM orders WHERE shop = 1")
         self.assert_rows(node, "TABLE named", *rows[1:])
 
+    def test_correlated_subqueries(self) -> None:
+        own = "FROM orders o WHERE o.shop = s.shop"
+        lower = "FROM orders o WHERE o.shop <= s.shop"
+        lateral = "AS SELECT shop, l.* FROM shops s, LATERAL (SELECT count(*) AS n {} ROWS) l"
+        views = {
+            "after": f"AS SELECT shop, (SELECT count(*) {own}) AS n {{}} FROM shops s",
+            "before": f"AS SELECT shop {{}}, (SELECT count(*) {own}) AS n FROM shops s",
+            "ranged": f"AS SELECT shop {{}}, (SELECT count(*) {lower}) AS n FROM shops s",
+            "beside": lateral.replace("ROWS", own),
+            "ranged_beside": lateral.replace("ROWS", lower),
+        }
+
+        def with_measures(**calls: str) -> dict[str, str]:
+            queries = {}
+            for view, rest in views.items():
+                rows = lower if "ranged" in view else own
+                shape = ", {1} AS {0}" if "beside" in view else f", (SELECT {{1}} {rows}) AS {{0}}"
+                queries[view] = rest.format("".join(shape.format(*it) for it in calls.items()))
+            return queries
+
+        [node] = self.start(1, **with_measures())
+        self.order(node, 2, 100)
+        for calls in ({"most": "max(cents)"}, {"taxed": "count(tax)", "most": "max(cents)"}):
+            for view, rest in with_measures(**calls).items():
+                with self.subTest(rest):
+                    self.assertEqual(self.replace(node, **{view: rest}).count("counts from 2"), 1)
+        self.order(node, 3, 5)
+        node.sql("INSERT INTO shops VALUES (4, 'west')")
+        for view in views:
+            rows = [(2, 2, 100, 1), (3, 2, 5, 0), (4, 0, None, 0)]
+            if "ranged" in view:
+                rows = [(2, 3, 100, 1), (3, 5, 100, 1), (4, 5, 100, 1)]
+            query = f"SELECT shop, n, most, taxed FROM {view}"
+            self.assert_rows(node, query, (1, 1, None, 0), *rows)
+
+        lossy = with_measures(**calls)["after"].replace("o.shop =", "o.tax =", 1)
+        error = node.error(f"CREATE OR REPLACE MATERIALIZED VIEW after {lossy}")
+        self.assertIn("accept_history_loss", error)
+
     def test_a_join_can_be_added_and_a_failed_row_counts_once(self) -> None:
         plain = f"WITH (dataflow = true) AS SELECT shop, n FROM {TOTALS}".format("")
         failing = {"failing": NAMED.replace("region, n", "region, 6 / (s.shop - n) AS part")}

@@ -82,6 +82,61 @@ class SessionMeasures(MeasureCase):
         node.sql("DELETE FROM orders WHERE shop = 2")
         self.assert_rows(node, select("sent"), rows[0], rows[1], rows[3])
 
+    def test_sessions_with_a_condition_a_join_or_a_ranking(self) -> None:
+        inner = sessions(FINAL).replace("AS SELECT", "AS SELECT t.* FROM (SELECT") + ") t"
+        views = {
+            "long": sessions(FINAL, "HAVING count(*) > 1"),
+            "sent": sessions(FINAL, "HAVING count(*) > 1 EMIT FINAL"),
+            "joined": f"{inner} JOIN shops USING (shop) WHERE region = 'north'",
+            "longest": f"{inner} ORDER BY n DESC LIMIT 2",
+            "ranked": f"{inner} QUALIFY rank() OVER (PARTITION BY shop ORDER BY n DESC) = 1",
+        }
+        [node] = self.start(1, 1, EXPIRED, **gaining(views))
+
+        # Shop 3 has two final sessions, the second of one order. That of shop 1 stays open.
+        for cents, second in [(10, 310), (20, 330), (90, 395)]:
+            self.order(node, 3, cents, second)
+        self.order(node, 1, 80, 310)
+        for second in range(450, 700, 50):
+            self.order(node, 1, 30, second)
+        self.assertIn("ends of its final", self.replace(node, **gaining(views, MOST)))
+        self.replace(node, **gaining(views, MOST + TAXED))
+        self.order(node, 1, 5, 660)
+        self.order(node, 2, 70, 2000)
+        rows = [(1, 300, 10, 80, 6), (3, 310, 2, 20, 2)]
+        for view in ("long", "sent", "longest"):
+            self.assert_rows(node, select(view), *rows)
+        self.assert_rows(node, select("ranked"), *rows, (2, 390, 1, None, 0), (2, 2000, 1, 70, 1))
+        node.sql("UPDATE shops SET region = 'north' WHERE shop = 3")
+        self.assert_rows(node, select("joined"), *rows, (1, 0, 1, None, 0), (3, 395, 1, 90, 1))
+        node.sql("DELETE FROM orders WHERE shop = 3")
+        self.assert_rows(node, select("long"), rows[0])
+        self.assert_rows(node, select("joined"), rows[0], (1, 0, 1, None, 0))
+
+    def test_shards_whose_only_key_is_the_session(self) -> None:
+        options = {
+            "unbounded": "shards = 3",
+            "live": f"shards = 3, {FINAL}",
+            "kept": f"shards = 3, {FINAL}, retention = '1 day'",
+        }
+        views = {
+            name: sessions(own).replace("shop,", "0 AS shop,").replace("BY 1, 2", "BY 2")
+            for name, own in options.items()
+        }
+        [node] = self.start(1, 1, EXPIRED, **gaining(views))
+        self.order(node, 1, 30, 420)
+        self.replace(node, **gaining(views, MOST))
+        for second in range(500, 1100, 100):
+            self.order(node, 1, second, second)
+        self.replace(node, **gaining(views, MOST + TAXED))
+        self.order(node, 1, 5, 950)
+        rows = [(0, second, 1, second, 1) for second in range(500, 900, 100)]
+        rows += [(0, 0, 1, None, 0), (0, 900, 3, 1000, 2)]
+
+        # Without a retention, nothing tells where the final session with deleted orders has ended.
+        for view, taxed in [("unbounded", 1), ("kept", 1), ("live", 0)]:
+            self.assert_rows(node, select(view), *rows, (0, 300, 5, 30, taxed))
+
     def test_copies_that_inherit_at_different_offsets_end_equal(self) -> None:
         views = {
             "live": sessions(FINAL),
@@ -90,6 +145,7 @@ class SessionMeasures(MeasureCase):
         # These have had the measure all along, without the deleted orders.
         whole = {f"{name}_whole": rest for name, rest in views.items()}
         whole = gaining(whole, ", sum(cents) FILTER (WHERE cents < 900) AS total")
+        views["long"] = sessions(FINAL, "HAVING count(*) > 1")
         nodes = self.start(3, 1, EXPIRED, **gaining(views), **whole)
         stop = threading.Event()
 
@@ -109,7 +165,7 @@ class SessionMeasures(MeasureCase):
             finally:
                 stop.set()
             writing.result()
-        for view in views:
+        for view in ("live", "sent"):
             self.assert_rows(nodes[0], f"TABLE {view}", *nodes[0].sql(f"TABLE {view}_whole"))
         self.assert_equal_copies(nodes, *views)
 

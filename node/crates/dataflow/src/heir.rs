@@ -27,6 +27,7 @@ use crate::pins::Freshness;
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
 use crate::request::includes;
+use crate::state::random_token;
 use crate::step_size::StepSize;
 use crate::transfer::Import;
 
@@ -69,7 +70,8 @@ impl Stepper<'_> {
         let former = Arc::new(former);
 
         // State that this copy cannot reproduce must come from a node that has it.
-        let variant = former.progress.variant;
+        let variant =
+            if heritage.kept.is_positional { random_token() } else { former.progress.variant };
         let chosen = self.history()?.and_then(|history| history.variant(self.plan.shard));
         if chosen.is_some_and(|chosen| chosen != variant) {
             let (state, import) = self.import(state, &pins).await?;
@@ -114,6 +116,7 @@ impl Stepper<'_> {
                 }
             }
         }
+        progress.variant = variant;
         progress.fingerprint = self.plan.fingerprint;
         state.status().progress.clone_from(&progress);
         state.progress = Some(progress);

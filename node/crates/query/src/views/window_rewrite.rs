@@ -25,7 +25,7 @@ use datafusion::logical_expr::{
 };
 
 const START: &str = "_window_start";
-const TIME: &str = "_window_time";
+pub(super) const TIME: &str = "_window_time";
 
 /// Rewrites the hopping and session windows of a plan.
 pub(crate) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan, SqlError> {

@@ -11,6 +11,19 @@ pub struct Kept {
     pub nodes: usize,
     /// What they pass on to the other nodes.
     pub rows: KeptRows,
+    /// The events of sessions, if they pass those on too.
+    pub events: Option<KeptEvents>,
+    /// True if the new state depends on which sessions the former copy has freed.
+    pub is_positional: bool,
+}
+
+/// The events that a kept window has stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeptEvents {
+    /// The node that has passed them on.
+    pub input: NodeId,
+    /// The window. Its rows begin with the columns of that node.
+    pub window: NodeId,
 }
 
 /// The rows from which the nodes that are not kept are built.

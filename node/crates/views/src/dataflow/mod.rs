@@ -127,7 +127,7 @@ pub use self::index::{Index, Ranking};
 pub use self::index_work::{IndexWork, index_slice};
 pub use self::join::{Join, JoinInput, UnpairedRows};
 pub use self::journal::{Journal, JournalEntry, JournalRead, Place};
-pub use self::kept::{Kept, KeptRows, KeptSessions};
+pub use self::kept::{Kept, KeptEvents, KeptRows, KeptSessions};
 pub use self::lifetime::{End, Lifetime};
 pub use self::links::{InputPosition, Links, Seed};
 pub use self::neighbourhood::Frames;

@@ -24,7 +24,7 @@ use super::codec::RowCodec;
 use super::context::{Context, Limits, StepError};
 use super::expiry::SWEEP;
 use super::graph::{Graph, NodeId, Operator};
-use super::kept::{Kept, KeptRows, KeptSessions};
+use super::kept::{Kept, KeptEvents, KeptRows, KeptSessions};
 use super::output::{INDEX_PART, OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::{Progress, Usage};
 use super::schedule::{SchedulePart, TIME_BYTES};
@@ -93,6 +93,8 @@ enum Contents {
     State,
     /// The groups of an aggregate, or the rows of a table.
     Rows,
+    /// The input of this window.
+    Events(NodeId),
     /// The result.
     Result,
     /// The result of sessions, as of a horizon.
@@ -151,6 +153,9 @@ impl Succession {
         copy(OUTPUT_NODE.into(), start, end);
         tasks.push_back(Task::Begin(dropped));
         tasks.extend(replays(kept, former_graph, former));
+        if let Some(KeptEvents { input, window }) = kept.events {
+            tasks.push_back(Task::part(origins[&window], 0, input, Contents::Events(window)));
+        }
 
         let inherited = Inherited {
             frontiers: former.frontiers.clone(),
@@ -162,7 +167,6 @@ impl Succession {
             marks: former.marks.renumbered(&origins).without_horizon(),
             diverged: former.diverged.clone(),
             inherited: Some(inherited),
-            variant: former.variant,
             ..before_first_step(graph, former)
         };
         let mut idle = origins.into_keys().collect();
@@ -243,6 +247,7 @@ impl Succession {
         let changes = match contents {
             Contents::State => return Ok(self.copy(node, entries)),
             Contents::Rows => stored_rows(&own.graph.nodes[node].operator, entries)?,
+            Contents::Events(window) => stored_rows(&own.graph.nodes[window].operator, entries)?,
             Contents::Result => result()?,
             Contents::Sessions(sessions, horizon) => {
                 let schema = &own.graph.nodes[node].schema;
@@ -260,7 +265,8 @@ impl Succession {
             }
         };
         let schema = &own.graph.nodes[node].schema;
-        let changes = Changes::of(schema, changes.rows.columns().to_vec(), changes.weights)?;
+        let columns = changes.rows.columns().iter().take(schema.fields().len()).cloned().collect();
+        let changes = Changes::of(schema, columns, changes.weights)?;
         replay.rows = Some((node, changes));
         run(own, Purpose::Replay(&replay), &mut self.progress, limits)
     }
@@ -357,6 +363,7 @@ fn read(
 }
 
 /// Returns the rows that an aggregate, a table or a mirror has passed on for these entries.
+/// For a window, returns the rows that it has got.
 fn stored_rows(operator: &Operator, mut entries: Entries) -> Result<Changes, StepError> {
     if let Operator::Mirror(rows) = operator {
         return counted_rows(&rows.codec, PREFIX_BYTES, &entries);
@@ -365,6 +372,9 @@ fn stored_rows(operator: &Operator, mut entries: Entries) -> Result<Changes, Ste
         let rows = entries.iter().map(|(_, entry)| upsert::decode(entry).map(|(_, row)| row));
         let rows = table.output.decode(rows.collect::<Result<Vec<_>, _>>()?)?;
         return Ok(Changes { rows, weights: vec![1; entries.len()] });
+    }
+    if let Operator::Window(window) = operator {
+        return counted_rows(&window.rows, PREFIX_BYTES, &entries);
     }
     let Operator::Group(group) = operator else {
         return Err(StorageError("the former state has other operators".into()).into());

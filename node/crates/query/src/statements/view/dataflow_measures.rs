@@ -47,7 +47,7 @@ pub(super) async fn inherit(
     let cut = Box::pin(watermarks(context, view, plan, &pins)).await?;
     let predecessor = Predecessor { stored: &stored.bytes, plan, starts: &starts, cut: &cut };
     let planned = context.compiler.heir(definition, known, &predecessor, &streams, &views)?;
-    let Some(HeirPlan { bytes, measures }) = planned else { return Ok(None) };
+    let Some(HeirPlan { bytes, measures, lacks_session_ends }) = planned else { return Ok(None) };
 
     // An aggregate that was added before keeps its time.
     let name = &definition.name;
@@ -66,6 +66,12 @@ pub(super) async fn inherit(
                 late_text(since)
             ));
         }
+    }
+    if lacks_session_ends {
+        notices.push(format!(
+            "view \"{name}\" has not kept the ends of its final sessions, so in one that has lost \
+             events to retention, a new aggregate can lack the retained ones too"
+        ));
     }
 
     let edit = Edit::Measures(sources);

@@ -11,6 +11,7 @@
 //! This module pairs the aggregates of the two queries. `groups` keeps those of the predecessor,
 //! and `result` (with `selection`) its whole plan. `sessions` plans the new part for sessions.
 
+mod equality;
 mod groups;
 mod result;
 mod selection;
@@ -29,6 +30,7 @@ use datafusion::logical_expr::{
     Aggregate, Expr, Join, JoinConstraint, JoinType, LogicalPlan, lit, when,
 };
 
+use self::equality::{by_position, have_same_rows};
 use super::Optimized;
 use super::parts::Parts;
 
@@ -74,6 +76,13 @@ impl Pairing {
         Ok(Pairing { extensions: extensions.collect(), formers })
     }
 
+    /// Returns true if exactly one aggregate of each query has sessions.
+    fn has_one_session(&self) -> bool {
+        let has_session = |aggregate: &&Aggregate| sessions::session_of(aggregate).is_some();
+        let own = self.extensions.iter().map(|extension| &extension.aggregate);
+        own.filter(has_session).count() == 1 && self.formers.iter().filter(has_session).count() == 1
+    }
+
     /// Returns the number of a node of the new query, if it is an aggregate.
     fn number_of(&self, node: &LogicalPlan) -> Option<usize> {
         let LogicalPlan::Aggregate(aggregate) = node else { return None };
@@ -83,14 +92,18 @@ impl Pairing {
 
 impl Extension {
     fn of(aggregate: Aggregate, formers: &[Aggregate]) -> Extension {
-        let calls = Vec::from_iter(aggregate.aggr_expr.iter().map(bare));
+        let calls_of = |own: &Aggregate| by_position(&own.aggr_expr, &[&own.input]);
+        let keys_of = |own: &Aggregate| by_position(&own.group_expr, &[&own.input]);
+        let calls = calls_of(&aggregate);
         let candidates = formers.iter().enumerate().filter(|(_, former)| {
-            former.input == aggregate.input
-                && former.group_expr == aggregate.group_expr
-                && former.aggr_expr.iter().all(|call| calls.contains(&bare(call)))
+            have_same_rows(&former.input, &aggregate.input)
+                && keys_of(former) == keys_of(&aggregate)
+                && calls_of(former).iter().all(|call| calls.contains(call))
         });
-        let best = candidates.max_by_key(|(_, it)| (it.aggr_expr.len(), **it == aggregate));
-        let source_of = |call: &Expr| best?.1.aggr_expr.iter().position(|it| bare(it) == *call);
+        let best = candidates.max_by_key(|(_, former)| {
+            (former.input == aggregate.input, former.aggr_expr.len(), **former == aggregate)
+        });
+        let source_of = |call: &Expr| calls_of(best?.1).iter().position(|known| known == call);
         let sources = calls.iter().map(source_of).collect();
         Extension { aggregate, former: best.map(|(number, _)| number), sources }
     }

@@ -30,6 +30,7 @@ pub(crate) mod read;
 pub(crate) mod reference;
 mod repeats;
 mod row_times;
+mod session_events;
 mod session_markers;
 mod sessions;
 mod shards;

@@ -18,6 +18,8 @@ use datafusion::datasource::provider_as_source;
 use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder};
 
 use super::builder::{Builder, Edge};
+use super::session_events;
+use super::session_markers::reach_of;
 use crate::views::placeholder::{Placeholder, PlaceholderKind};
 
 /// The name by which later parts scan the aggregate of the first, in [`Reading::Sessions`].
@@ -86,7 +88,7 @@ pub(super) fn last_aggregate(mut plan: &LogicalPlan) -> Option<&LogicalPlan> {
 }
 
 /// Returns a scan of the rows of a plan. Its columns have distinct names, and may be null.
-fn scan_of(name: String, plan: &LogicalPlan) -> Result<LogicalPlan, SqlError> {
+pub(super) fn scan_of(name: String, plan: &LogicalPlan) -> Result<LogicalPlan, SqlError> {
     let mut fields = Vec::new();
     for (index, field) in plan.schema().fields().iter().enumerate() {
         let name = format!("{} ({})", field.name(), index + 1);
@@ -131,6 +133,18 @@ impl Parts {
         found
     }
 
+    /// Returns true if some node of the parts that are not kept passes a test.
+    fn has_new_node(&self, test: fn(&LogicalPlan) -> bool) -> bool {
+        let mut open = Vec::from_iter(self.all[self.kept..].iter().map(|part| &part.plan));
+        while let Some(node) = open.pop() {
+            if test(node) {
+                return true;
+            }
+            open.extend(node.inputs());
+        }
+        false
+    }
+
     /// Completes a plan that was lowered with these parts.
     pub fn complete(&self, plan: &mut DataflowPlan, heritage: Heritage) {
         let streams = Vec::from_iter(plan.scans.iter().map(|scan| plan.streams[scan.stream].id));
@@ -146,11 +160,13 @@ impl Builder<'_> {
         let mut scans = 0;
         let mut groups = BTreeMap::new();
         let mut sessions = None;
+        let mut events = None;
         for (number, Part { plan, origin, .. }) in parts.all.iter().enumerate() {
             let rows = self.lower(plan)?;
             if let (0, Reading::Sessions(keys)) = (number, &parts.reading) {
                 sessions = Some(self.share_sessions(plan, keys)?);
             }
+            events = events.or_else(|| self.share_session_events(plan));
             self.lowered.clear();
 
             // The filters and projections after an aggregate need not be the predecessor's.
@@ -171,7 +187,12 @@ impl Builder<'_> {
             None if groups.is_empty() => KeptRows::Result,
             None => KeptRows::Groups(groups),
         };
-        let kept = Kept { nodes, rows };
+        let events = events.filter(|_| parts.has_new_node(session_events::is_scan));
+        let is_positional = (events.is_some() && rows == KeptRows::Result)
+            || parts.has_new_node(|node| {
+                reach_of(node).is_some_and(|reach| (1..i64::MAX).contains(&reach))
+            });
+        let kept = Kept { nodes, rows, events, is_positional };
         Ok(Heritage { kept, scans, starts: parts.starts.clone(), measures: parts.measures.clone() })
     }
 

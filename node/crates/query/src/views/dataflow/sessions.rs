@@ -25,7 +25,7 @@ use super::builder::{Builder, Edge, column_of};
 use super::session_markers::{MARKED_FIRST, MARKED_LAST, marked_sessions};
 use super::windows::function_of;
 
-const TIME: &str = "_session_time";
+pub(super) const TIME: &str = "_session_time";
 pub(super) const FIRST: &str = "_session_first";
 pub(super) const LAST: &str = "_session_last";
 

@@ -26,6 +26,7 @@ use datafusion::logical_expr::{
 
 use super::builder::column_of;
 use super::parts::{Part, Parts};
+use super::session_markers::reach_of;
 use super::sessions::{FIRST, LAST};
 use crate::views::placeholder::{PlaceholderKind, stands_for};
 
@@ -116,7 +117,7 @@ fn by_any_key(shard: &Shard, plan: &LogicalPlan) -> Result<Option<Restricted>> {
             (0..join.on.len()).map(|key| both(join, key)).collect::<Result<_>>()?
         }
         LogicalPlan::Aggregate(it) => {
-            // A measure that is added later needs all sessions of a key in one shard.
+            // A measure that is added later costs less if all sessions of a key are in one shard.
             let is_session =
                 |key: &Expr| key.try_as_col().is_some_and(|it| [FIRST, LAST].contains(&it.name()));
             let mut keys = it.group_expr.clone();
@@ -252,6 +253,10 @@ fn has_own_state(plan: &LogicalPlan) -> bool {
 fn operators_with_state(shard: &Shard, plan: &LogicalPlan) -> usize {
     if shard.scanned_keys(plan).is_some() {
         return MISSING_ROWS;
+    }
+    // A session that does not reach up to the next needs no marker of another shard.
+    if reach_of(plan).is_some_and(|reach| reach != i64::MAX) {
+        return 1;
     }
     let inputs = plan.inputs().into_iter().map(|input| operators_with_state(shard, input));
     usize::from(has_own_state(plan)) + inputs.sum::<usize>()

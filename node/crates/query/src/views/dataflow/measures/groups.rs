@@ -143,6 +143,9 @@ impl Replacement<'_> {
         let new = parts.all.len();
         if former.is_none() || extension.sources.contains(&None) {
             let plan = match former {
+                Some(former) if extension.is_session(parts.all[former.first].shard_key) => {
+                    self.part_with_stored_events(extension, parts)?
+                }
                 Some(former) if extension.session().is_some() => {
                     extension.part_in_all_sessions(parts.scan(former.first)?)?
                 }

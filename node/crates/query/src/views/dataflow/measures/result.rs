@@ -12,7 +12,7 @@ use datafusion::logical_expr::utils::conjunction;
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection, Sort, ident};
 
 use super::selection::{Selection, Substitutes, sorted, substitute_all};
-use super::sessions::with_last_time;
+use super::sessions::{FinalSessions, with_last_time};
 use super::{Extension, Replacement, Rewritten, columns_of, left_join, named_like};
 use crate::views::dataflow::optimize;
 use crate::views::dataflow::parts::{Part, Parts, Reading};
@@ -44,17 +44,24 @@ impl Replacement<'_> {
         // The new calls can be joined only if it shows all keys.
         if extension.sources.contains(&None) {
             let Some(mut keys) = keys else { return Ok(None) };
+            let shard_key = keys.iter().position(|key| Some(*key) == parts.all[result].shard_key);
             let plan = if let Reading::Sessions(_) = parts.reading {
                 keys.push(stored.len() - 1);
-                let has_last_times = self.options.retention.is_some();
-                extension.part_in_kept_sessions(&parts, &keys, has_last_times)?
+                let shows_all = shown.conditions.is_empty()
+                    && parts.cut.quarantined == 0
+                    && !extension.is_session(shard_key);
+                let finals = match self.options.retention {
+                    Some(_) => FinalSessions::WithLastTimes,
+                    None if shows_all => FinalSessions::Complete,
+                    None => FinalSessions::Incomplete,
+                };
+                extension.part_in_kept_sessions(&parts, &keys, finals)?
             } else if extension.session().is_none() {
                 extension.new_part()?
             } else {
-                return Ok(None);
+                self.part_with_stored_events(extension, &parts)?
             };
             let plan = optimize(self.state, plan, self.options)?;
-            let shard_key = keys.iter().position(|key| Some(*key) == parts.all[result].shard_key);
             let new = parts.push(Part { plan, shard_key, origin: None });
             let scan = parts.scan(new)?;
             for (index, value) in extension.added().zip(&columns_of(scan.schema())[keys.len()..]) {
@@ -89,13 +96,9 @@ impl Replacement<'_> {
         keys: Option<&[usize]>,
         parts: &mut Parts,
     ) -> Result<Option<usize>, SqlError> {
-        // Only a retention keeps the last times of final sessions. Without them, the events of a
-        // session that the result lacks would be taken for those of the one before it.
+        // The last times of sessions can be added only where no later operator stores them.
         let has_retention = self.options.retention.is_some();
-        let shows_all = shown.conditions.is_empty() && parts.cut.quarantined == 0;
-        let knows_sessions = extension.session().is_some()
-            && shown.stages.is_empty()
-            && (has_retention || shows_all);
+        let knows_sessions = extension.session().is_some() && shown.stages.is_empty();
         let query = &self.former_stored.query;
         let sessions = if knows_sessions { with_last_time(query)?.zip(keys) } else { None };
 

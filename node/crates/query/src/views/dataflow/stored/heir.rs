@@ -40,6 +40,8 @@ pub(crate) struct HeirPlan {
     pub bytes: Bytes,
     /// The calls of all its aggregates.
     pub measures: Vec<Measure>,
+    /// True if the ends of the final sessions are unknown.
+    pub lacks_session_ends: bool,
 }
 
 /// The call of an aggregate function.
@@ -114,7 +116,8 @@ impl Planner<'_> {
             let origins = heritage.kept.origins(&plan.graph, &replacement.former_plan.graph);
             parts.cut.marks = parts.cut.marks.renumbered(&origins);
         }
-        Ok(HeirPlan { bytes: self.store(optimized, &plan)?, measures })
+        let lacks_session_ends = plan.heritage.as_ref().is_some_and(|own| own.kept.is_positional);
+        Ok(HeirPlan { bytes: self.store(optimized, &plan)?, measures, lacks_session_ends })
     }
 }
 
