@@ -47,6 +47,11 @@ async fn views_read_streams_beside_other_views() -> Result<()> {
 }
 
 #[tokio::test]
+async fn shards_follow_zones_and_few_move() -> Result<()> {
+    run(&["unittest", "changes.test_shard_moves"]).await
+}
+
+#[tokio::test]
 async fn layers_outlive_faults_and_an_upgrade() -> Result<()> {
     run_with_postgres("changes.test_faults").await
 }

@@ -149,7 +149,7 @@ impl Sharding {
     /// The most shards of one view.
     pub const SHARDS_MAX: u32 = 64;
 
-    /// Returns the nodes that maintain a shard, in the order in which a reader tries them.
+    /// Returns the nodes that maintain a shard before cluster version 11, best first.
     ///
     /// `members` are in id order, each with whether it is alive. Shards are dealt to all of them in
     /// turn, so a failure moves only those of the failed node, and to the node with their replicas.

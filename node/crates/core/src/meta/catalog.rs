@@ -20,6 +20,7 @@ use super::outcome::{MetaOutcome, TableKind};
 use super::placement::{Placement, Placements, Report, unmet_goal};
 use super::rename::RenameView;
 use super::revision::Revision;
+use super::shard_placement::ShardPlacement;
 use super::tier::TierCatalog;
 use super::version::{KEEPS_HISTORY, VIEW_BINDINGS};
 use super::views::{CreateView, Views};
@@ -69,6 +70,7 @@ pub struct Meta {
     pub(super) foreign: ForeignCatalog,
     pub(super) tier: Arc<TierCatalog>,
     pub(super) holds: Arc<Holds>,
+    pub(super) shard_placement: Arc<ShardPlacement>,
     pub(super) members: Members,
     pub(super) placements: Placements,
     /// The stored value of [`Meta::last_exempt_stream`].
@@ -103,6 +105,7 @@ impl Default for Meta {
             foreign: ForeignCatalog::default(),
             tier: Arc::default(),
             holds: Arc::default(),
+            shard_placement: Arc::default(),
             members: Members::default(),
             placements: Placements::default(),
             last_exempt_stream: None,

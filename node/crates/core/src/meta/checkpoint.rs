@@ -3,7 +3,7 @@
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 6 to 13 | next stream id u64 | next group id u64 | next producer id u64
+//! version u8 = 6 to 15 | next stream id u64 | next group id u64 | next producer id u64
 //! stream count u32   | each, in name order: id u64 | created_at i64 | groups: list of u64
 //!                                           | definition
 //! producer count u32 | each, in name order: name text | id u64 | epoch u32
@@ -23,6 +23,7 @@
 //!             | optional last unbound view u64 | revision, as in `super::revision`
 //!             | holds, as in `super::holds_codec`
 //! version 14: aliases, as in `super::aliases`
+//! version 15: the homes of shards, as in `super::shard_placement`
 //! ```
 //!
 //! The dropped streams follow the named ones in the list of streams.
@@ -60,6 +61,7 @@ use super::member_codec::{decode_locality, decode_members, encode_locality, enco
 use super::placement::{Placements, WithAsOf};
 use super::revision::Revision;
 use super::schemas::{decode_schemas, encode_schemas};
+use super::shard_placement::ShardPlacement;
 use super::tier::TierCatalog;
 use super::views::{Views, WithPartitions};
 use crate::codec::{Malformed, Reader, Writer};
@@ -67,7 +69,8 @@ use crate::ids::{Epoch, GroupId, ProducerId, StreamId, ViewId};
 use crate::stream::{Stream, Survive};
 use crate::time::Time;
 
-const VERSION: u8 = 14;
+const VERSION: u8 = 15;
+const VERSION_WITHOUT_SHARDS: u8 = 14;
 const VERSION_WITHOUT_ALIASES: u8 = 13;
 const VERSION_WITHOUT_REVISION: u8 = 12;
 const VERSION_WITHOUT_EXEMPT: u8 = 11;
@@ -152,6 +155,9 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
     if VERSION_WITHOUT_ALIASES < version {
         meta.views.encode_aliases(&mut writer);
     }
+    if VERSION_WITHOUT_SHARDS < version {
+        meta.shard_placement.encode(&mut writer);
+    }
     writer.finish()
 }
 
@@ -163,8 +169,10 @@ fn encode_revision(writer: &mut Writer, meta: &Meta) {
 
 /// Returns the oldest version that can hold the state.
 fn oldest_version(meta: &Meta) -> u8 {
-    if !meta.views.aliases().is_empty() {
+    if !meta.shard_placement.is_empty() {
         VERSION
+    } else if !meta.views.aliases().is_empty() {
+        VERSION_WITHOUT_SHARDS
     } else if meta.last_unbound_view.is_some()
         || meta.revision != Revision::default()
         || meta.deletions.serial != 0
@@ -267,6 +275,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     }
     if VERSION_WITHOUT_ALIASES < version {
         meta.views.decode_aliases(&mut reader)?;
+    }
+    if VERSION_WITHOUT_SHARDS < version {
+        meta.shard_placement = Arc::new(ShardPlacement::decode(&mut reader)?);
     }
     reader.end()?;
     for stream in streams.into_values() {

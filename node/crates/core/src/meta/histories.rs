@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::holds::{CopyId, FlushedCopy, HeldStream, History, HoldChange, Holds, Inputs};
 use super::layers::Layering;
-use super::members::{Member, MemberState};
+use super::members::Member;
 use super::version::{DATAFLOW_HISTORY, FORWARDED_READS};
 use super::view_placement::ViewPlacement;
 use super::{Meta, MetaOutcome};
@@ -118,6 +118,7 @@ impl Meta {
         let ended = self.views.generations().filter(|view| self.has_outlived_its_inputs(view));
         let ended = BTreeSet::from_iter(ended.map(|view| view.id));
         self.views.renew(&ended);
+        self.place_shards();
 
         // Derive the histories.
         let mut holds = Holds { serial: self.holds.serial, ..Holds::default() };
@@ -288,12 +289,11 @@ impl Meta {
                 live.filter(|member| placed.is_none_or(|nodes| nodes.contains(&member.node)));
             return live.map(|member| CopyId { node: member.node, shard: 0 }).collect();
         };
-        let staying = members
-            .filter(|member| matches!(member.state, MemberState::Active | MemberState::Draining));
-        let staying = Vec::from_iter(staying.map(|member| (member.node, member.alive)));
         let mut holders = BTreeSet::new();
         for shard in 0..sharding.shards {
-            let nodes = sharding.holders(view.id, shard, &staying);
+            let nodes =
+                self.shard_placement
+                    .holders((view.id, shard), sharding, self.members(), &|it| it.alive);
             holders.extend(nodes.into_iter().map(|node| CopyId { node, shard }));
         }
         holders

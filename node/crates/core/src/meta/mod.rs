@@ -31,7 +31,7 @@
 //! |---|---|
 //! | [`command`], `alter`, `rename`, `revision`, `admission`, [`outcome`] | log entries, their validation and their results |
 //! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, [`change_logs`], `stored_plans`, `dataflow_heirs`, `foreign`, `tier`, [`holds`], `histories`, [`members`], [`access`] | the state and its transitions |
-//! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan), [`view_placement`] | replica placement |
+//! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan), [`view_placement`], [`shard_placement`] | replica placement |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
 //! | [`definition`], `schema_codec`, [`view_codec`], [`member_codec`], `foreign_codec`, [`holds_codec`], `checkpoint` | encodings |
@@ -70,6 +70,7 @@ mod revision;
 pub mod runners;
 mod schema_codec;
 mod schemas;
+pub mod shard_placement;
 mod stored_plans;
 mod tier;
 pub mod topics;

@@ -136,7 +136,7 @@ fn holders(anchor: &str, model: Option<&StreamDefinition>, members: &[&Member]) 
 
 /// Moves members from `ranked` to `chosen` until that has `count`. Each is the first of those that
 /// are furthest from the earlier ones. A member that is leaving comes last.
-fn spread<'a>(chosen: &mut Vec<&'a Member>, ranked: &mut Vec<&'a Member>, count: usize) {
+pub(super) fn spread<'a>(chosen: &mut Vec<&'a Member>, ranked: &mut Vec<&'a Member>, count: usize) {
     while chosen.len() < count {
         let cost = |member: &Member| (!is_staying(member), Closeness::to_others(member, chosen));
         let Some(best) = (0..ranked.len()).min_by_key(|index| cost(ranked[*index])) else { return };
@@ -144,7 +144,7 @@ fn spread<'a>(chosen: &mut Vec<&'a Member>, ranked: &mut Vec<&'a Member>, count:
     }
 }
 
-fn is_staying(member: &Member) -> bool {
+pub(super) fn is_staying(member: &Member) -> bool {
     matches!(member.state, MemberState::Active | MemberState::Draining)
 }
 
@@ -157,7 +157,7 @@ fn add_missing(nodes: &mut Vec<NodeId>, further: &[NodeId]) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
@@ -166,7 +166,7 @@ mod tests {
     use crate::time::Time;
 
     /// Returns live members in three zones.
-    fn members(count: u64) -> Vec<Member> {
+    pub fn members(count: u64) -> Vec<Member> {
         let member = |id| Member {
             node: NodeId(id),
             name: String::new(),

@@ -13,6 +13,7 @@ pub mod survival;
 mod syncs;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use alluvium_base::metrics::ReplicationMetrics;
@@ -21,6 +22,7 @@ use alluvium_core::ids::{GroupId, NodeId, ProducerId, StreamId, ViewId};
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::holds::Holds;
 use alluvium_core::meta::runners::runner;
+use alluvium_core::meta::shard_placement::ShardPlacement;
 use alluvium_core::meta::version::SPREAD_LINKS;
 use alluvium_core::meta::view_placement::ViewPlacement;
 use alluvium_core::meta::{Deletions, Revision, TierCatalog};
@@ -46,7 +48,7 @@ pub struct ClusterSnapshot {
     /// The non-voting replicas of each partition that has any.
     pub learners: BTreeMap<GroupId, Vec<NodeId>>,
     /// Roles and their privileges.
-    pub access: std::sync::Arc<Access>,
+    pub access: Arc<Access>,
     /// The cluster version.
     pub version: u32,
     /// The newest stream that may have events under the retention rule of an older release.
@@ -68,11 +70,13 @@ pub struct ClusterSnapshot {
     /// The secrets, servers, foreign tables, sources and sinks.
     pub foreign: ForeignCatalog,
     /// The files in tiered storage.
-    pub tier: std::sync::Arc<TierCatalog>,
+    pub tier: Arc<TierCatalog>,
     /// The histories of dataflows, and the streams that they hold.
-    pub holds: std::sync::Arc<Holds>,
+    pub holds: Arc<Holds>,
     /// The holders of the views without shards.
     pub view_placement: ViewPlacement,
+    /// The homes of the shards of views.
+    pub shard_placement: Arc<ShardPlacement>,
 }
 
 /// Shared cluster state. Changes are announced through [`Cluster::changes`].
@@ -138,6 +142,7 @@ impl ClusterSnapshot {
             tier: meta.tier().clone(),
             holds: meta.holds().clone(),
             view_placement: meta.view_placement(),
+            shard_placement: Arc::clone(meta.shard_placement()),
         }
     }
 }
@@ -188,7 +193,7 @@ impl Cluster {
     }
 
     /// Returns the current members and placements.
-    pub fn known(&self) -> std::sync::Arc<ClusterSnapshot> {
+    pub fn known(&self) -> Arc<ClusterSnapshot> {
         self.known.load_full()
     }
 
@@ -196,7 +201,7 @@ impl Cluster {
     pub fn publish(&self, known: ClusterSnapshot) {
         let members = known.members.values().filter(|member| member.is_member());
         self.clock.configure(members.map(|member| member.node).collect(), known.version);
-        self.known.store(std::sync::Arc::new(known));
+        self.known.store(Arc::new(known));
         self.changed.send_modify(|count| *count += 1);
     }
 
@@ -310,13 +315,9 @@ impl Cluster {
         let Some(sharding) = view.definition.options.sharding else {
             return self.copy_holders(view.id);
         };
-        let (known, alive) = (self.known.load(), self.alive());
-        let staying = known
-            .members
-            .values()
-            .filter(|it| matches!(it.state, MemberState::Active | MemberState::Draining));
-        let members = Vec::from_iter(staying.map(|it| (it.node, alive.contains(&it.node))));
-        sharding.holders(view.id, shard, &members)
+        let known = self.known.load();
+        let is_alive = |member: &Member| member.alive && !self.is_stopping(member.node);
+        known.shard_placement.holders((view.id, shard), sharding, &known.members, &is_alive)
     }
 
     /// Returns the live holders of a view without shards: this node, and then the nearest.
