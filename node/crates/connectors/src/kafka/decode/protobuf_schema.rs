@@ -23,25 +23,8 @@ const BUILT_IN: [[&str; 3]; 3] = [
     ],
 ];
 
-/// The parser recurses into nested blocks without a limit, so it gets a stack that is large enough
-/// even if all blocks of a file are nested.
-const BLOCKS_MAX: usize = 4_096;
-const STACK_BYTES: usize = BLOCKS_MAX * (32 << 10);
-
-/// The deepest nesting of message definitions, as in `protoc`.
-const DEPTH_MAX: usize = 32;
-
 /// Compiles files, given by name and text, each of which may import those before. Returns the last.
 pub(super) fn compile(files: &[(String, String)]) -> Result<FileDescriptor, String> {
-    std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().name("protobuf".into()).stack_size(STACK_BYTES);
-        let work = || alluvium_base::panic::contain(|| link(files))?;
-        let thread = thread.spawn_scoped(scope, work).map_err(|error| error.to_string())?;
-        thread.join().expect("a panic is contained")
-    })
-}
-
-fn link(files: &[(String, String)]) -> Result<FileDescriptor, String> {
     let mut pool = DescriptorPool::global();
     let built_in = BUILT_IN.map(|[name, package, message]| {
         (name.to_owned(), format!("syntax = 'proto3'; package {package}; message {message}"))
@@ -61,23 +44,13 @@ fn link(files: &[(String, String)]) -> Result<FileDescriptor, String> {
 
 /// Parses a file, and keeps only what decoding needs.
 fn parse(name: &str, text: &str) -> Result<FileDescriptorProto, String> {
-    if BLOCKS_MAX < text.matches('{').count() {
-        return Err(format!("a file has more than {BLOCKS_MAX} blocks"));
-    }
     let FileDescriptorProto { name, package, syntax, mut message_type, mut enum_type, .. } =
         protox_parse::parse(name, text).map_err(|error| error.to_string())?;
-    remove_options(&mut message_type, &mut enum_type, 0)?;
+    remove_options(&mut message_type, &mut enum_type);
     Ok(FileDescriptorProto { name, package, syntax, message_type, enum_type, ..Default::default() })
 }
 
-fn remove_options(
-    messages: &mut [DescriptorProto],
-    enums: &mut [EnumDescriptorProto],
-    depth: usize,
-) -> Result<(), String> {
-    if DEPTH_MAX < depth {
-        return Err("its messages are nested too deeply".into());
-    }
+fn remove_options(messages: &mut [DescriptorProto], enums: &mut [EnumDescriptorProto]) {
     for definition in enums {
         // `allow_alias` is needed.
         if let Some(options) = &mut definition.options {
@@ -89,7 +62,6 @@ fn remove_options(
         message.options.iter_mut().for_each(|options| options.uninterpreted_option.clear());
         message.field.iter_mut().for_each(|field| field.options = None);
         message.oneof_decl.iter_mut().for_each(|oneof| oneof.options = None);
-        remove_options(&mut message.nested_type, &mut message.enum_type, depth + 1)?;
+        remove_options(&mut message.nested_type, &mut message.enum_type);
     }
-    Ok(())
 }

@@ -235,7 +235,7 @@ fn protobuf_messages_are_records() {
     });
     assert_eq!(stored_value(T::Json, order), Ok(expected));
     let deep = "message M {".repeat(4_096) + &"}".repeat(4_096);
-    assert!(protobuf_schema::compile(&[("1".into(), deep)]).unwrap_err().contains("too deeply"));
+    assert!(protobuf_schema::compile(&[("1".into(), deep)]).unwrap_err().contains("nested"));
 }
 
 /// Earlier releases stored this time for a record that counted nanoseconds.
