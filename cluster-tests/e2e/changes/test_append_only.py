@@ -140,6 +140,8 @@ class ChangeLogs(Case):
                     once_available(self.order)
                 self.follower.reach()
         self.sql("REBUILD VIEW kept")
-        self.create("kept", "SELECT id, customer FROM orders UNION ALL SELECT 0, 'new'")
+        self.follower.catch_up()
+        query = "SELECT id, customer FROM orders"
+        self.create("kept", f"{query} UNION ALL {query} WHERE id = 7")
         self.follower.catch_up()
         self.assertEqual({change[0] for change in self.follower.changes}, {"upsert"})
