@@ -1,14 +1,11 @@
 """One customer is erased from dataflows that mix her rows with those of others."""
 
 import re
-import shutil
 import signal
 import unittest
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any
-
-import psycopg
 
 from federation.servers import Node, once_available, until
 from transactions.cluster import killed, started
@@ -284,44 +281,33 @@ class Copies(ShapeCase):
         self.check_disk()
 
     def test_copies_that_have_erased_without_each_other_converge(self) -> None:
-        totals = f"{DATAFLOW} SELECT item, count(*) FROM orders GROUP BY 1"
-        self.start(node_count=3, best=BEST, totals=totals)
+        totals = "WITH (shards = 3) AS SELECT item, count(*) {} FROM orders GROUP BY 1"
+        self.start(node_count=3, totals=totals.format(""), least=totals.format(", min(customer)"))
         first, second, third = self.nodes
-        queries = ("TABLE best", "TABLE totals")
+        self.node = second
 
-        def read(node: Node) -> list[list[Any]]:
-            return [sorted(once_available(partial(node.sql, query))) for query in queries]
+        def read() -> list[list[Any]]:
+            queries = (f"SELECT * FROM {view} ORDER BY item" for view in ("totals", "least"))
+            return [once_available(partial(second.sql, query)) for query in queries]
 
-        # The third copy still has Cy's order, and never reads the last one of Ann.
-        state = second.folder / "data/state"
-        with killed(second):
-            earlier = shutil.copytree(state, second.folder / "earlier")
-        read(second)
-        third.kill()
-        once_available(partial(self.add, ("fay", 3, 450, 40), (ANN, 3, 1, 40)))
-        self.erase()
-        own = read(first)
+        # Only the first and the third node hold one of the shards, and they erase in turn. The
+        # third never reads these orders of Ann.
+        with killed(third):
+            orders = [(who, item, 1, 40) for who in (ANN, "fay") for item in range(3, 30)]
+            once_available(partial(self.add, *orders))
+            self.erase()
+            read()
+            first.kill(signal.SIGTERM)
+        read()
+        first.start()
 
-        # The first copy is out of reach, and the second has not reached its disk.
-        second.kill()
-        first.kill(signal.SIGTERM)
-        shutil.rmtree(state)
-        earlier.rename(state)
-        for node in (second, third):
-            node.launch()
-        for node in (second, third):
-            node.await_start()
-
-        def has_erased_or_cannot() -> bool:
-            """A node that was declared dead before the others stopped waits for their state."""
-            try:
-                return all(sorted(third.sql(query)) not in own for query in queries)
-            except psycopg.Error as error:
-                return "has missed a DELETE" in str(error)
-
-        until(has_erased_or_cannot)
-        first.launch()
-        first.await_start()
-        until(lambda: self.assertEqual([read(first)] * 2, [read(second), read(third)]))
-        self.check("SELECT customer FROM best WHERE cents > 400", ("bob",), ("fay",))
-        self.check_disk()
+        # Retention goes on once the catalog has accepted the copy of each holder.
+        until(lambda: second.sql("SELECT bool_and(alive) FROM system.nodes") == [(True,)])
+        self.add(("gus", 1, 1, 41))
+        second.sql("ALTER STREAM orders SET (retention = '1 second')")
+        until(partial(self.has_expired, second))
+        with killed(first):
+            rows = read()
+        with killed(third):
+            self.assertEqual(read(), rows)
+        self.assertEqual([row[2] for row in rows[1]], ["gus", "dan", *["fay"] * 27])
