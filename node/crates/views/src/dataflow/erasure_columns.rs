@@ -53,7 +53,8 @@ pub(super) struct Trace {
     pub flow: Flow,
     /// The number of a tag, if only the rows with that are of the erased stream.
     pub tag: Option<usize>,
-    /// True if the erasure is [widened](super::erasure_trace), so that all forms find the same keys.
+    /// True if the erasure is [widened](super::erasure_trace), so that all forms find the same
+    /// keys.
     pub is_widened: bool,
 }
 

@@ -58,7 +58,8 @@ impl Location {
 }
 
 impl PathStep {
-    /// Takes the step in JSON. Other values stay raw, so neither their depth nor their range matters.
+    /// Takes the step in JSON. Other values stay raw, so neither their depth nor their range
+    /// matters.
     fn in_json(&self, json: &str) -> Option<String> {
         match self {
             PathStep::Index(_) => None,

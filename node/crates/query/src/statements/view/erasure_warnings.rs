@@ -1,6 +1,7 @@
 //! Warns of a view that will refuse a `DELETE`, while it can still be changed without a loss.
 //!
-//! Nothing says which columns identify a person, so an erasure is planned for each text and integer.
+//! Nothing says which columns identify a person, so an erasure is planned for each text and
+//! integer.
 
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns::scan_schema;

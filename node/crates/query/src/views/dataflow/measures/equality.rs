@@ -1,6 +1,7 @@
 //! Compares plans by the positions of their columns, whatever those are called.
 //!
-//! The joins that replace correlated subqueries have numbered names, which a further subquery shifts.
+//! The joins that replace correlated subqueries have numbered names, which a further subquery
+//! shifts.
 
 use alluvium_sql::tree::Tree;
 use datafusion::common::tree_node::Transformed;
