@@ -145,3 +145,16 @@ class ChangeLogs(Case):
         self.create("kept", f"{query} UNION ALL {query} WHERE id = 7")
         self.follower.catch_up()
         self.assertEqual({change[0] for change in self.follower.changes}, {"upsert"})
+
+    def test_wide_rows_beyond_the_memory_of_a_statement_are_matched(self):
+        self.node = self.enterContext(Node("--query-memory-bytes=64MB", *FLAGS))
+        self.sql = self.node.sql
+        self.sql("CREATE STREAM orders (id INT, customer TEXT, item INT)")
+        wide = "SELECT id, repeat(md5(id::TEXT), 40) FROM orders"
+        self.create("kept", wide, "WITH (history = '2 seconds')")
+        self.sql("INSERT INTO orders (id) SELECT n FROM generate_series(1, 80000) g (n)")
+        until(lambda: self.sql(f"SELECT start_offset > 75000 {self.LOG}") == [(True,)])
+        with killed(self.node):
+            pass
+        self.order()
+        Follower([self.node], "kept", "id = 2").catch_up()

@@ -11,11 +11,11 @@ use std::time::Duration;
 use alluvium_base::clock::Stopwatch;
 use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::routing::Key;
-use alluvium_query::change_records::{EncodedRows, Step};
+use alluvium_query::change_records::Step;
 use alluvium_query::{ErrorKind, Followed, Literal, PinnedLog, RowFilter, SqlError};
 use alluvium_runtime::ingest::streams::ServedStream;
 use futures::future::ready;
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{FutureExt, TryStreamExt};
 use tokio::task::JoinSet;
 
 use super::start::{Search, Start};
@@ -178,14 +178,8 @@ impl Subscription<'_> {
         }
 
         let turn = Turn::take().await;
-        let mut terms = records.terms(step, &self.view.rows, self.key.as_ref()).await?;
-        if let Some(key) = self.key.clone() {
-            let codec = Arc::clone(&self.view.codec);
-            let restrict =
-                move |rows: EncodedRows| rows.filter(&key.matches(&codec.decode(&rows)?.rows)?);
-            terms = terms.map(move |rows| restrict(rows?)).boxed();
-        }
-        let mut sums = turn.run(records.sum(terms).await?).await?;
+        let rows = records.rows(step, &self.view.rows, self.key.as_ref()).await?;
+        let mut sums = turn.run(rows).await?;
         while let Some(rows) = sums.try_next().await? {
             self.sender.add_changes(&self.view.codec.decode(&rows)?).await?;
         }

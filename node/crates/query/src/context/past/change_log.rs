@@ -22,7 +22,7 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 
 use super::cut::Cut;
-use crate::change_records::{EncodedRows, EncodedStream, Records, Step};
+use crate::change_records::{EncodedRows, EncodedStream, Records, RowCodec, Step};
 use crate::context::Context;
 use crate::context::stored::StoredRows;
 use crate::host::{Freshness, PartitionPin};
@@ -30,6 +30,10 @@ use crate::scan::deferred::DeferredTable;
 
 /// The factor by which the search for the last mark widens. That is nearly always the last record.
 const SEARCH_GROWTH: u64 = 16;
+
+/// The rows in a batch of a sum or a sort. A merge of spill files has a batch of each in memory,
+/// and the rows of a view can be wide.
+const BATCH_ROWS: usize = 512;
 
 /// The records that a change log had at one moment.
 #[derive(Clone, Debug)]
@@ -112,6 +116,26 @@ impl PinnedLog {
         })
     }
 
+    /// Returns the rows of `view` at a step, or those with a key.
+    pub fn rows<'a>(
+        &'a self,
+        step: Step,
+        view: &'a StoredRows,
+        key: Option<&'a Key>,
+    ) -> BoxFuture<'a, Result<EncodedStream, SqlError>> {
+        Box::pin(async move {
+            let are_distinct = step.mark.hash_seed.is_some();
+            let mut terms = self.terms(step, view, key).await?;
+            if let Some(key) = key.cloned() {
+                let codec = RowCodec::new(&view.schema)?;
+                let restrict =
+                    move |rows: EncodedRows| rows.filter(&key.matches(&codec.decode(&rows)?.rows)?);
+                terms = terms.map(move |rows| restrict(rows?)).boxed();
+            }
+            if are_distinct { Ok(terms) } else { self.sum(terms).await }
+        })
+    }
+
     /// Returns the changes that lead from all pinned records to the rows `present`, removals first.
     /// Some may be [unknown](EncodedRows::has_unknown).
     pub fn difference(
@@ -120,13 +144,16 @@ impl PinnedLog {
         present: EncodedStream,
     ) -> BoxFuture<'_, Result<EncodedStream, SqlError>> {
         Box::pin(async move {
-            let terms = match last.mark.hash_seed {
+            let changes = match last.mark.hash_seed {
                 Some(seed) => self.match_hashes(last, seed, present, Wanted::Difference).await?,
+                // The log has just been opened.
+                None if last.mark.snapshot == self.pin.end => return Ok(present),
                 None => {
-                    present.chain(self.own_terms(last).await?.map_ok(EncodedRows::negated)).boxed()
+                    let logged = self.own_terms(last).await?.map_ok(EncodedRows::negated);
+                    self.sum(present.chain(logged).boxed()).await?
                 }
             };
-            self.sum(terms).await
+            self.sort(changes, WEIGHT).await
         })
     }
 
@@ -146,26 +173,30 @@ impl PinnedLog {
         })
     }
 
-    /// Adds up the weights of equal rows, and returns those that do not cancel, removals first. It
-    /// has the memory of a statement, and spills beyond that.
-    pub fn sum(&self, terms: EncodedStream) -> BoxFuture<'_, Result<EncodedStream, SqlError>> {
-        Box::pin(async move {
-            let plan = scan_of(terms)?
-                .aggregate([ident(DATA)], [sum(ident(WEIGHT)).alias("total")])?
-                .filter(ident("total").not_eq(lit(0_i64)))?
-                .sort([ident("total").sort(true, false)])?
-                .project([ident(DATA), ident("total").alias(WEIGHT)])?;
-            self.run(plan).await
-        })
+    /// Adds up the weights of equal rows, and returns those that do not cancel.
+    pub(super) async fn sum(&self, terms: EncodedStream) -> Result<EncodedStream, SqlError> {
+        let plan = scan_of(terms)?
+            .aggregate([ident(DATA)], [sum(ident(WEIGHT)).alias("total")])?
+            .filter(ident("total").not_eq(lit(0_i64)))?
+            .project([ident(DATA), ident("total").alias(WEIGHT)])?;
+        Box::pin(self.run(plan)).await
     }
 
-    /// Sorts terms by their data, within the same memory.
-    pub(super) async fn sort(&self, terms: EncodedStream) -> Result<EncodedStream, SqlError> {
-        self.run(scan_of(terms)?.sort([ident(DATA).sort(true, false)])?).await
+    pub(super) async fn sort(
+        &self,
+        terms: EncodedStream,
+        column: &str,
+    ) -> Result<EncodedStream, SqlError> {
+        let plan = scan_of(terms)?.sort([ident(column).sort(true, false)])?;
+        Box::pin(self.run(plan)).await
     }
 
+    /// Runs a plan with the memory of a statement. It spills beyond that.
     async fn run(&self, plan: LogicalPlanBuilder) -> Result<EncodedStream, SqlError> {
-        let batches = self.context.run_plan(plan.build()?).await?;
+        let mut planning = self.context.empty_planning().await?;
+        let config = planning.state.config_mut();
+        *config = config.clone().with_batch_size(BATCH_ROWS).with_target_partitions(1);
+        let batches = self.context.run_planned(&planning, &plan.build()?).await?;
         Ok(batches.map(|batch| EncodedRows::from_batch(&batch?)).boxed())
     }
 

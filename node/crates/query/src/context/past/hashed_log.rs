@@ -3,6 +3,7 @@
 //! The log decides which rows a step has. The view only gains rows, so any later state of any copy
 //! can supply their values.
 
+use alluvium_core::change_log::{DATA, WEIGHT};
 use alluvium_dataflow::routing::Key;
 use alluvium_sql::error::SqlError;
 use alluvium_views::row_hashes::{Matcher, Origin, Terms, Wanted};
@@ -27,7 +28,7 @@ impl PinnedLog {
             })?;
             Ok(hashes.into())
         });
-        let sums = self.sum(hashes.boxed()).await?;
+        let sums = self.sort(self.sum(hashes.boxed()).await?, WEIGHT).await?;
         Ok(sums.map_ok(|sums| Terms::records_of(&sums.data, sums.weights.values()).into()).boxed())
     }
 
@@ -81,7 +82,7 @@ impl PinnedLog {
             EncodedRows::from(keys)
         });
 
-        let keys = self.sort(present.chain(logged).boxed()).await?;
+        let keys = self.sort(present.chain(logged).boxed(), DATA).await?;
         let mut matcher = Matcher::new(wanted);
         let rows =
             keys.map_ok(Some).chain(stream::iter([Ok(None)])).map_ok(move |keys| match keys {

@@ -314,7 +314,7 @@ impl<'a> Relations<'a> {
             let codec = Arc::clone(&codec);
             async move {
                 let (records, step, view) = &*source;
-                let rows = records.sum(records.terms(step.clone(), view, None).await?).await?;
+                let rows = records.rows(step.clone(), view, None).await?;
                 let changes = rows.map(move |rows| codec.decode(&rows?));
                 let copies =
                     |changes: Changes| stream::iter(changes.copies(1)).map_err(SqlError::from);
