@@ -99,6 +99,26 @@ class Neighbours(ShapeCase):
             rows = [(ANN, 1), ("bob", 1), ("bob", 2)]
             self.check(f"SELECT * FROM {view} WHERE customer < 'c'", *rows)
 
+    def test_rows_that_show_her_in_further_operators(self) -> None:
+        rows = f"(SELECT *, lag(customer) {BY_ITEM} AS who FROM orders) o"
+        shown = f"{HORIZON} AS SELECT o.customer, who,"
+        self.start(
+            CLICKS,
+            ahead=f"{shown} lead(cents) OVER (ORDER BY at, who) AS n FROM {rows}",
+            divided=f"{shown} count(*) OVER (PARTITION BY who ORDER BY at) AS n FROM {rows}",
+            paired=f"{shown} c.cents FROM {rows} FULL JOIN clicks c ON c.item = o.item AND {NEAR}",
+            keyed=f"{shown} c.cents FROM {rows} LEFT JOIN clicks c ON c.customer = who AND {NEAR}",
+        )
+        self.add(("x", 1, 7, 1), ("dan", 2, 8, 23), stream="clicks")
+        self.erase()
+        self.check_disk()
+        self.add(("fay", 2, 1, 24))
+        chosen = "WHERE customer IN ('bob', 'eve')"
+        self.check(f"SELECT * FROM ahead {chosen}", ("bob", None, 400), ("eve", "dan", 1))
+        self.check(f"SELECT * FROM divided {chosen}", ("bob", None, 1), ("eve", "dan", 2))
+        self.check(f"SELECT * FROM paired {chosen}", ("bob", None, 7), ("eve", "dan", 8))
+        self.check(f"SELECT * FROM keyed {chosen}", ("bob", None, None), ("eve", "dan", 8))
+
     def test_a_subtotal_outlasts_her_rows(self) -> None:
         self.start(totals=f"{HORIZON} AS {TOTALS}")
         self.add((ANN, 3, 1, 23), *[("bob", 3, 1, 24)] * 40, *[("cy", 3, 1, 40)] * 40)

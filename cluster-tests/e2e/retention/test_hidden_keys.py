@@ -141,14 +141,15 @@ class ComposedValues(HiddenKeyCase):
             "json_build_object('who', customer, 'also', 'cy', 'item', item)",
             "jsonb_build_array(item, jsonb_build_object('to', ARRAY[customer || '/']))::TEXT",
             "to_json(ROW(item, customer))",
-            "ARRAY['cy', customer]",
-            "named_struct('item', item, 'who', customer)",
         ]
         queries = {
             f"v{number}": f"SELECT {value} AS c, count(*) FROM orders GROUP BY 1"
             for number, value in enumerate(values)
         }
         queries["reach"] = f"SELECT count(DISTINCT {values[6]}::TEXT) FROM orders"
+        # A fold cannot group by these.
+        queries["arrays"] = "SELECT ARRAY['cy', customer] FROM orders"
+        queries["structs"] = "SELECT named_struct('item', item, 'who', customer) FROM orders"
         node = self.start_both(**queries)
         quoted = "d''é\"\\"
         self.order(node, quoted, 200)

@@ -139,7 +139,7 @@ impl Walk<'_> {
     fn without_text_casts<'e>(&self, expr: &'e Expr) -> &'e Expr {
         let inner = match (expr.downcast_ref::<CastExpr>(), call(expr)) {
             (Some(cast), _) if cast.cast_type().is_string() => cast.expr(),
-            (_, ("value_as_text", [inner])) => inner,
+            (_, ("uuid_to_text" | "value_as_text", [inner])) => inner,
             _ => return expr,
         };
         let is_plain =

@@ -18,13 +18,37 @@ type Expr = Arc<dyn PhysicalExpr>;
 
 /// The functions whose result identifies the same thing as their only argument that is no constant.
 const SPELLINGS: &[&str] = &[
-    "btrim", "concat", "digest", "encode", "initcap", "lower", "ltrim", "md5", "reverse", "rtrim",
-    "sha224", "sha256", "sha384", "sha512", "upper",
+    "btrim",
+    "concat",
+    "digest",
+    "encode",
+    "initcap",
+    "lower",
+    "ltrim",
+    "md5",
+    "reverse",
+    "rtrim",
+    "sha224",
+    "sha256",
+    "sha384",
+    "sha512",
+    "upper",
+    "uuid_to_text",
 ];
 
 /// Those of them that give no two keys the same result.
-const INJECTIVE: &[&str] =
-    &["concat", "digest", "encode", "md5", "reverse", "sha224", "sha256", "sha384", "sha512"];
+const INJECTIVE: &[&str] = &[
+    "concat",
+    "digest",
+    "encode",
+    "md5",
+    "reverse",
+    "sha224",
+    "sha256",
+    "sha384",
+    "sha512",
+    "uuid_to_text",
+];
 
 /// The functions that return a part of a text.
 const PARTS: &[&str] = &["left", "right", "split_part", "substr"];
