@@ -73,6 +73,12 @@ impl Walk<'_> {
         if let ("to_json" | "to_jsonb", [value]) = call(expr) {
             return self.json(value, location);
         }
+        // The dialect wraps an argument that is JSON already.
+        if let ("json_embedded", [value]) = call(expr)
+            && (json_children(value).is_some() || matches!(call(value).0, "to_json" | "to_jsonb"))
+        {
+            return self.json(value, location);
+        }
         let Some(children) = json_children(expr) else {
             return self.text(expr, entered(location, PathStep::JsonScalar));
         };
