@@ -138,15 +138,15 @@ class ComposedValues(HiddenKeyCase):
             "coalesce(customer, '') || '/' || item",
             "customer || md5(item::TEXT)",
             "md5(customer) || item",
-            "json_build_object('who', customer, 'also', 'cy', 'item', item)",
+            "json_build_object('who', customer, 'also', 'cy', 'item', item)::TEXT",
             "jsonb_build_array(item, jsonb_build_object('to', ARRAY[customer || '/']))::TEXT",
-            "to_json(ROW(item, customer))",
+            "to_json(ROW(item, customer))::TEXT",
         ]
         queries = {
             f"v{number}": f"SELECT {value} AS c, count(*) FROM orders GROUP BY 1"
             for number, value in enumerate(values)
         }
-        queries["reach"] = f"SELECT count(DISTINCT {values[6]}::TEXT) FROM orders"
+        queries["reach"] = f"SELECT count(DISTINCT {values[6]}) FROM orders"
         # A fold cannot group by these.
         queries["arrays"] = "SELECT ARRAY['cy', customer] FROM orders"
         queries["structs"] = "SELECT named_struct('item', item, 'who', customer) FROM orders"
@@ -166,12 +166,12 @@ class ComposedValues(HiddenKeyCase):
         counts = "SELECT {} AS c, count(*) FROM orders GROUP BY 1"
         node = self.start_both(
             texts=counts.format("customer || ':' || cents || ':' || item"),
-            objects=counts.format("json_build_array(item, cents, customer)"),
+            objects=counts.format("json_build_array(item, cents, customer)::TEXT"),
         )
         node.sql(f"{ERASE} AND item = 9")
         node.sql("DELETE FROM orders WHERE item = 1")
         self.assert_both("texts", ("bob:900:9", 1), ("cy:900:9", 1))
-        self.assert_both("objects", ([9, 900, "bob"], 1), ([9, 900, "cy"], 1))
+        self.assert_both("objects", ('[9, 900, "bob"]', 1), ('[9, 900, "cy"]', 1))
 
     def test_a_warning_comes_in_time_and_its_remedy_works(self) -> None:
         hashed = "SELECT md5(customer || item) AS c, count(*) FROM orders GROUP BY 1"
