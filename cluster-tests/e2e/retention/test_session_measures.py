@@ -49,6 +49,33 @@ class SessionMeasures(MeasureCase):
         self.replace(node, **gaining(views, MOST + TAXED))
         self.order(node, 1, 5, 745)
 
+    def test_an_erasure_reaches_the_old_and_the_new_measures(self) -> None:
+        views = {
+            "new": sessions(FINAL),
+            "old": sessions(FINAL).format(MOST + " {}"),
+            "joined": """AS SELECT region, max(cents) {} FROM orders JOIN shops USING (shop)
+                GROUP BY 1""",
+        }
+        padded = """AS SELECT cents::VARCHAR(9) FROM orders WHERE cents < 100
+            UNION ALL SELECT NULL FROM (SELECT DISTINCT ON (shop) shop FROM notes) first"""
+        [node] = self.start(1, 1, EXPIRED, padded=padded, **gaining(views))
+        self.replace(node, **(gaining(views, TAXED) | {"new": views["new"].format(MOST)}))
+        self.order(node, 3, 50, 500)
+        self.order(node, 3, 77, 520)
+        node.sql("DELETE FROM orders WHERE cents = 77")
+
+        # The first view has never read the cents for its count, so that cannot find the order.
+        self.assert_rows(node, select("new", "n, most") + " WHERE shop = 3", (3, 500, 2, 50))
+        self.assert_rows(node, select("old") + " WHERE shop = 3", (3, 500, 1, 50, 1))
+        self.assert_rows(node, "SELECT * FROM joined WHERE region IS NULL", (None, 50, 1))
+        self.assert_rows(node, "TABLE padded", ("50",), (None,))
+
+        # The next order makes those sessions final.
+        self.order(node, 3, 60, 2000)
+        node.sql("DELETE FROM orders WHERE cents IN (50, 900)")
+        for view in ("new", "old"):
+            self.assert_rows(node, f"SELECT max(most), min(most) FROM {view}", (60, 60))
+
     def test_retained_events_count_in_the_sessions_that_they_belong_to(self) -> None:
         views = {
             "unbounded": sessions("dataflow = true"),

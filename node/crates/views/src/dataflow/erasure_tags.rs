@@ -53,7 +53,7 @@ impl Graph {
     }
 
     /// Returns the value of a column that a projection has set to a constant.
-    fn constant(&self, id: NodeId, column: usize) -> Option<ArrayRef> {
+    pub(super) fn constant(&self, id: NodeId, column: usize) -> Option<ArrayRef> {
         let Operator::Project(columns) = &self.nodes[id].operator else { return None };
         let expression = Some(&columns[column]).filter(|it| it.is_trivial())?;
         let input = self.nodes[id].inputs[0];

@@ -33,7 +33,8 @@ impl Tracer<'_> {
         }
         let mut output = first.with(columns.clone().map(|column| united_value(&traced, column)));
         let is_key = |column| matches!(output.columns[column], Value::Key { .. });
-        let mut mixes = columns.clone().any(|column| is_key(column) && !is_alike(column));
+        let mut mixes =
+            columns.clone().any(|column| is_key(column) && self.mixes(id, &inputs, column));
         let mentions = |column: usize| traced.iter().any(|it| it.of([column]).has_mentions());
         if columns.into_iter().any(|column| mentions(column) && !is_alike(column)) {
             return Err(MIXES_ROWS);
@@ -75,6 +76,20 @@ impl Tracer<'_> {
             }
         }
         Ok(output)
+    }
+
+    /// Returns true if a column of a union means different things in its inputs. An input that has
+    /// only nulls there does not count, because an erased key is never null.
+    fn mixes(&self, id: NodeId, inputs: &[Option<Trace>], column: usize) -> bool {
+        let mut values = Vec::new();
+        for (node, trace) in self.graph.nodes[id].inputs.iter().zip(inputs) {
+            let constant = self.graph.constant(*node, column);
+            let is_null = constant.is_some_and(|value| value.logical_null_count() == 1);
+            if !is_null || trace.as_ref().is_some_and(Trace::reveals) {
+                values.push(trace.as_ref().map(|trace| trace.columns[column]));
+            }
+        }
+        values.iter().any(|value| *value != values[0])
     }
 
     /// Lets only rows with an erased key come again through the inputs that retract nothing.

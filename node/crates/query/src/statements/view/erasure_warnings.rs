@@ -39,7 +39,9 @@ pub(crate) fn of_stream(context: &Context, stream: &Stream) -> Vec<String> {
 fn streams_of(compiled: &CompiledView) -> Vec<&Stream> {
     let folded = compiled.maintained.iter().map(|part| &*part.stream);
     let dataflow = compiled.dataflow.iter().filter(|plan| !plan.is_derived());
-    folded.chain(dataflow.flat_map(|plan| plan.streams.iter().map(|stream| &**stream))).collect()
+    let scanned = dataflow
+        .flat_map(|plan| plan.streams.iter().filter(|stream| plan.scans_events_of(stream.id)));
+    folded.chain(scanned.map(|stream| &**stream)).collect()
 }
 
 fn warning(name: &str, compiled: &CompiledView, stream: &Stream) -> Option<String> {

@@ -17,15 +17,17 @@ mod result;
 mod selection;
 mod sessions;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_core::view::ViewOptions;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_sql::error::SqlError;
-use alluvium_sql::tree::PlanTree;
+use alluvium_sql::tree::{PlanTree, Tree};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::common::{DFSchema, NullEquality};
 use datafusion::execution::SessionState;
+use datafusion::functions_aggregate::expr_fn::count;
 use datafusion::logical_expr::{
     Aggregate, Expr, Join, JoinConstraint, JoinType, LogicalPlan, lit, when,
 };
@@ -124,8 +126,23 @@ impl Extension {
         (0..self.sources.len()).filter(|index| self.sources[*index].is_none())
     }
 
+    /// Returns the calls of the new part.
+    ///
+    /// An erasure takes an event out of a join or a session if that stores its key. Further counts
+    /// make the new part store the columns that the kept one does, so both lose the same events.
     fn new_calls(&self) -> Vec<Expr> {
-        self.added().map(|index| self.aggregate.aggr_expr[index].clone()).collect()
+        let Aggregate { input, aggr_expr, .. } = &self.aggregate;
+        let mut calls = Vec::from_iter(self.added().map(|index| aggr_expr[index].clone()));
+        let stores =
+            |node: &LogicalPlan| Ok(matches!(node, LogicalPlan::Join(_) | LogicalPlan::Window(_)));
+        if self.session().is_some() || input.exists(stores).unwrap_or(false) {
+            let read = |calls: &[Expr]| {
+                BTreeSet::from_iter(calls.iter().flat_map(Expr::column_refs).cloned())
+            };
+            let others = &read(aggr_expr) - &read(&calls);
+            calls.extend(others.into_iter().map(|column| count(Expr::Column(column))));
+        }
+        calls
     }
 
     /// Returns the value of a call, or its result for no rows if its part lacks the group.
