@@ -3,7 +3,10 @@
 import base64
 import itertools
 import json
+import shutil
+import subprocess
 import time
+import unittest
 from datetime import date, datetime
 from decimal import Decimal
 
@@ -152,11 +155,13 @@ class Mock(Connectors, Case):
     def topic(self, name):
         self.mock.list_topics(name, 30)
 
+    @unittest.skipUnless(shutil.which("kcat"), "only kcat sends such a header")
     def test_an_odd_header_or_time_does_not_stop_a_source(self):
-        record = {"value": b"v", "headers": [(b"r\xe9gion", b"")], "timestamp": 17 * 10**17}
-        self.source("odd", [record])
-        query = "SELECT headers[1]['key'], timestamp FROM odd"
-        self.becomes(self.node, query, [("r\ufffdgion", None)])
+        words = ["kcat", "-P", "-b", self.servers, "-t", "odd", "-p0", "-H", b"r\xe9gion=north"]
+        subprocess.run(words, input=b"v", check=True, timeout=60)
+        self.source("odd", [{"value": b"v", "timestamp": 17 * 10**17}])
+        query = "SELECT headers[1]['key'], timestamp IS NULL FROM odd ORDER BY _offset"
+        self.becomes(self.node, query, [("r\ufffdgion", False), (None, True)])
 
     def test_a_row_beyond_the_size_of_a_batch_is_a_dead_letter(self):
         self.node.sql("CREATE STREAM huge (t TEXT) WITH (dead_letters = 'too_large')")
