@@ -7,13 +7,11 @@ use alluvium_core::ids::ViewId;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Changes, InputPosition, Journal, Output, Place, conform};
 use arrow::array::RecordBatch;
-use futures::stream::Fuse;
+use futures::stream::{BoxStream, Fuse};
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 
-use crate::copies::State;
 use crate::plan::{DataflowPlan, Input};
-use crate::rows::{Batches, begin_all, begin_mirror};
 use crate::store::StateStore;
 
 /// How far one node must read.
@@ -53,7 +51,7 @@ pub(crate) struct Scan {
     /// `None` stands for the mirror, which has only the columns of the node.
     pub source: Option<Source>,
     has_failed: bool,
-    batches: Fuse<Batches>,
+    batches: Fuse<BoxStream<'static, Result<RecordBatch, SqlError>>>,
     pending: RecordBatch,
     pub count: i64,
 }
@@ -97,10 +95,8 @@ impl Source {
 }
 
 impl Backfill {
-    /// Begins to read the rows of `target`, whose copy must be locked.
-    pub async fn begin(target: &Source, former: Option<Scan>) -> Backfill {
-        let present = Scan::of_source(target).await;
-        Backfill { present, place: target.journal.end, former, ready: None, passed: 0 }
+    pub fn new(present: Scan, place: Place, former: Option<Scan>) -> Backfill {
+        Backfill { present, place, former, ready: None, passed: 0 }
     }
 
     /// Returns up to `rows_max` changes after the first `taken`, and none at the end. Returns
@@ -159,19 +155,11 @@ impl fmt::Debug for Backfill {
 }
 
 impl Scan {
-    /// Begins to read a copy, which must be locked.
-    pub async fn of_source(source: &Source) -> Scan {
-        let batches = begin_all(Arc::clone(&source.plan), source.store.snapshot()).await;
-        Scan::new(Some(source.clone()), source.output(), batches)
-    }
-
-    /// Begins to read the mirror of an input, in a locked copy of `plan`.
-    pub async fn of_mirror(plan: &Arc<DataflowPlan>, input: &Input, state: &State) -> Scan {
-        let batches = begin_mirror(Arc::clone(plan), state.store.snapshot(), input.node).await;
-        Scan::new(None, &input.rows, batches)
-    }
-
-    fn new(source: Option<Source>, rows: &Output, batches: Batches) -> Scan {
+    pub fn new(
+        source: Option<Source>,
+        rows: &Output,
+        batches: BoxStream<'static, Result<RecordBatch, SqlError>>,
+    ) -> Scan {
         let pending = RecordBatch::new_empty(Arc::clone(rows.schema()));
         Scan { source, has_failed: false, batches: batches.fuse(), pending, count: 0 }
     }

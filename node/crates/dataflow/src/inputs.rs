@@ -29,6 +29,7 @@ use crate::input_reads::{Aim, Backfill, Next, Scan, Source};
 use crate::layers::Locked;
 use crate::maintainer::changed;
 use crate::plan::Input;
+use crate::rows::{begin_all, begin_mirror};
 use crate::state::random_token;
 use crate::step_size::StepSize;
 
@@ -90,7 +91,8 @@ impl Stepper<'_> {
             return Ok(aim);
         }
         forget_position(state, input);
-        let mirror = Scan::of_mirror(self.plan, input, state).await;
+        let rows = begin_mirror(Arc::clone(self.plan), state.store.snapshot(), input.node).await;
+        let mirror = Scan::new(None, &input.rows, rows);
         Ok(Aim { is_after_gap: is_same_view, ..with_backfill(target, Some(mirror)).await })
     }
 
@@ -122,7 +124,7 @@ impl Stepper<'_> {
         };
         match source_of(position.view, &held) {
             Some(former) if former.continues(position)? => {
-                Ok(Some(with_backfill(target, Some(Scan::of_source(&former).await)).await))
+                Ok(Some(with_backfill(target, Some(scan(&former).await)).await))
             }
             Some(_) | None => Ok(None),
         }
@@ -257,8 +259,14 @@ fn source_of(view: ViewId, state: &State) -> Option<Source> {
 
 /// Returns the aim of a backfill that retracts the `former` rows. The target must be locked.
 async fn with_backfill(target: &Source, former: Option<Scan>) -> Aim {
-    let backfill = Arc::new(Mutex::new(Backfill::begin(target, former).await));
+    let backfill = Backfill::new(scan(target).await, target.journal.end, former);
+    let backfill = Arc::new(Mutex::new(backfill));
     Aim { target: target.clone(), backfill: Some(backfill), is_after_gap: false }
+}
+
+async fn scan(source: &Source) -> Scan {
+    let rows = begin_all(Arc::clone(&source.plan), source.store.snapshot()).await;
+    Scan::new(Some(source.clone()), &source.plan.graph.output, rows)
 }
 
 fn forget_position(state: &mut State, input: &Input) {

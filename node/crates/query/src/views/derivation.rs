@@ -32,6 +32,7 @@ const SPELLINGS: &[&str] = &[
     "sha256",
     "sha384",
     "sha512",
+    "text_as_varchar",
     "upper",
     "uuid_to_text",
 ];

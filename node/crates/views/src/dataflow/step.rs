@@ -251,10 +251,13 @@ pub(super) fn step_with(
                 &mut deferred,
                 &mut context,
             )?,
-            Operator::Timer(timer) => {
-                let time = progress.time.unwrap_or_default();
-                timer.apply(inputs[0], time, &mut spaces, &mut deferred, &mut context)?
-            }
+            Operator::Timer(timer) => timer.apply(
+                inputs[0],
+                progress.time.unwrap_or_default(),
+                &mut spaces,
+                &mut deferred,
+                &mut context,
+            )?,
             operator if purpose.restorer().is_some_and(|it| it.refills(id.into())) => {
                 let eraser = purpose.restorer().expect("the guard has found it");
                 let node = (id.into(), operator);

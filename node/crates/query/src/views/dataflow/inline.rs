@@ -4,8 +4,9 @@
 //! A view that the dataflow mirrors stays as a scan. The scan names it by its number among those
 //! views, so that a stored plan outlasts its renaming and its replacement.
 //!
-//! A contained view with a horizon stays as a scan too, and is planned apart. Its events must expire
-//! and its rows become final by its own options, so the optimizer must not mix it with its reader.
+//! A contained view with a horizon stays as a scan too, and is planned apart. Its events must
+//! expire and its rows become final by its own options, so the optimizer must not mix it with its
+//! reader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

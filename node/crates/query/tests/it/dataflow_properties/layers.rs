@@ -1,6 +1,6 @@
-//! Random layers of views over folds, dataflows, streams and a table. Each copy advances, crashes and is
-//! trimmed by itself, and the lowest views are replaced. Every view must equal its query over the
-//! events, also when one statement reads it together with them.
+//! Random layers of views over folds, dataflows, streams and a table. Each copy advances, crashes
+//! and is trimmed by itself, and the lowest views are replaced. Every view must equal its query
+//! over the events, also when one statement reads it together with them.
 
 use std::panic::AssertUnwindSafe;
 
