@@ -197,7 +197,7 @@ async fn dispatch(
         },
         Statement::ShowIndexes => indexes::show_indexes(context),
         Statement::CreateStream { definition, if_not_exists, tag } => {
-            Box::pin(create::create_stream(context, definition, if_not_exists)).await?;
+            Box::pin(create::create_stream(context, *definition, if_not_exists)).await?;
             Ok(QueryResult::done(tag))
         }
         Statement::CreateStreamAs(statement) => {

@@ -68,7 +68,7 @@ pub enum Statement {
     /// `UPDATE` or `DELETE`
     Change(Box<ast::Statement>),
     /// `CREATE STREAM` or `CREATE TABLE`
-    CreateStream { definition: StreamDefinition, if_not_exists: bool, tag: CommandTag },
+    CreateStream { definition: Box<StreamDefinition>, if_not_exists: bool, tag: CommandTag },
     /// `CREATE STREAM … AS query`
     CreateStreamAs(Box<CreateAs>),
     /// `SHOW CREATE STREAM x`, with the written name.

@@ -131,7 +131,11 @@ pub(crate) fn parse_create(
             clauses.partition_by = key;
         }
         let definition = clauses.definition(columns)?;
-        return Ok(Statement::CreateStream { definition, if_not_exists, tag });
+        return Ok(Statement::CreateStream {
+            definition: Box::new(definition),
+            if_not_exists,
+            tag,
+        });
     }
     let has_names = parser.peek_token_ref().token == Token::LParen;
     if has_names && matches!(parser.peek_nth_token_ref(2).token, Token::Word(_)) {

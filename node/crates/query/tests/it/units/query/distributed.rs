@@ -118,7 +118,7 @@ async fn a_scan_limits_its_concurrent_fragments() {
     let state = base_session(&options).unwrap();
     let parsed = parse("CREATE STREAM s (n BIGINT)", Placeholders::Values(&[])).unwrap();
     let Statement::CreateStream { definition, .. } = parsed else { panic!("not CREATE STREAM") };
-    host.create_stream(definition, false, None).await.unwrap();
+    host.create_stream(*definition, false, None).await.unwrap();
     let nodes = Arc::new(CountingNode::default());
     let ranges = (0..1_000).map(PartitionNumber).map(|partition| RemoteRange {
         offsets: OffsetRange { partition, first: Offset::ZERO, end: Offset(1) },
