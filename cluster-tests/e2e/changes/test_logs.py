@@ -95,7 +95,7 @@ class Logs(unittest.TestCase):
 
         self.sql("CREATE STREAM hits (at TIMESTAMPTZ) WITH (event_time = 'at')")
         self.sql("""CREATE MATERIALIZED VIEW fold AS
-            SELECT session(at, INTERVAL '1 hour'), count(*) FROM hits GROUP BY 1""")
+            SELECT hop(at, INTERVAL '1 minute', INTERVAL '1 day'), count(*) FROM hits GROUP BY 1""")
         alter = "ALTER MATERIALIZED VIEW fold SET (history = '{}')"
         self.assertIn("create or replace", self.node.error(alter.format("1 hour")))
         self.assertIn("finite", self.node.error(alter.format("forever")))
