@@ -388,7 +388,7 @@ async fn options_that_cannot_work_are_refused() {
         ("retention = '1 hour'", join, InvalidArgument, "tells when that is"),
         ("idle_after = '1 hour'", join, InvalidArgument, "nothing becomes final"),
         ("final_after = '1 hour', emit_final_after = '0'", join, InvalidArgument, "must equal"),
-        ("dataflow = true", "SELECT n FROM late JOIN b ON n = k", Unsupported, "has a retention"),
+        ("shards = 2", "SELECT n FROM late JOIN b ON n = k", Unsupported, "has a retention"),
     ] {
         let create = format!("CREATE MATERIALIZED VIEW v WITH ({options}) AS {query}");
         world.assert_fails(&create, kind, reason).await;

@@ -21,7 +21,7 @@ const SCHEMA: &str = "
     CREATE TABLE t (k INT PRIMARY KEY, label TEXT)";
 
 /// Between them, these have each kind of node and each origin of a function.
-const VIEWS: [&str; 18] = [
+const VIEWS: [&str; 19] = [
     "AS SELECT k, price * 1.5 AS p, -x AS y, upper(name) || '!' AS u, doc ->> 'a' AS a FROM s \
      WHERE name ILIKE 'a%b_' AND n IN (1, 2, 3, 4) AND x IS NOT NULL",
     "AS SELECT CASE WHEN n > 1 THEN 'a' END AS c, coalesce(n, 0)::TEXT AS m, ARRAY[1, 2] AS l, \
@@ -46,7 +46,8 @@ const VIEWS: [&str; 18] = [
     "WITH (final_after = '1 minute') AS SELECT session(at, INTERVAL '1 hour') AS w, count(*) AS c \
      FROM s GROUP BY w",
     "WITH (shards = 2) AS SELECT k, n, label FROM s JOIN t USING (k)",
-    "AS SELECT c, label FROM v15 JOIN t ON c = k",
+    "WITH (final_after = '1 minute') AS SELECT c, label FROM v15 JOIN t ON c = k",
+    "AS SELECT c, name FROM v15 JOIN s ON c = k",
 ];
 
 /// Returns a world with views of all kinds, and their stored plans.
@@ -171,6 +172,22 @@ async fn a_plan_outlasts_the_renaming_of_a_view_with_a_horizon() {
     let before = graph(&world, "v").await;
 
     world.csv("ALTER MATERIALIZED VIEW v15 RENAME TO visits").await;
+    world.engine.store_plans().await.unwrap();
+    assert_eq!(stored(&world, "v").unwrap().number, 1);
+    assert_eq!(graph(&world, "v").await, before);
+}
+
+#[tokio::test]
+async fn a_plan_names_a_mirrored_view_by_its_number_and_outlasts_its_replacement() {
+    let world = World::new();
+    world.script(SCHEMA).await;
+    world.csv(&format!("CREATE MATERIALIZED VIEW v15 {}", VIEWS[15])).await;
+    world.csv(&format!("CREATE MATERIALIZED VIEW v {}", VIEWS[18])).await;
+    let before = graph(&world, "v").await;
+    let scan = b"view\x09\0\0\0\0mirror 0";
+    assert!(stored(&world, "v").unwrap().bytes.windows(scan.len()).any(|bytes| bytes == scan));
+
+    world.csv(&format!("CREATE OR REPLACE MATERIALIZED VIEW v15 {}", VIEWS[14])).await;
     world.engine.store_plans().await.unwrap();
     assert_eq!(stored(&world, "v").unwrap().number, 1);
     assert_eq!(graph(&world, "v").await, before);
