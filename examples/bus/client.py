@@ -12,6 +12,7 @@ DEPLOYS = """
     SELECT change, deployed_at, minutes FROM bus.deploys WHERE object = $1
     ORDER BY deployed_at DESC, change LIMIT 5"""
 TOPICS = "SELECT * FROM bus.topics ORDER BY topic"
+TIMELINE = "SELECT topic, change, author FROM bus.timeline ORDER BY at DESC, message_id"
 DELIVERY_SECONDS = 120
 
 
@@ -67,5 +68,6 @@ class Bus:
             "State of each object": self.db.query(OBJECTS).rows(),
             "Lead time from merge to deploy": self.db.query(LEAD_TIMES).rows(),
             "Latest deploys": self.db.query(DEPLOYS, service).rows(),
+            "Timeline": self.db.query(TIMELINE).rows(),
             "Topics": self.db.query(TOPICS).rows(),
         }

@@ -1,6 +1,5 @@
 """Generated messages about merges, builds and deployments, with topics in the style of fedmsg."""
 
-import itertools
 import random
 import uuid
 from collections.abc import Iterator
@@ -8,20 +7,23 @@ from datetime import UTC, datetime, timedelta
 
 from alluvium_client import Row
 
-START = datetime(2024, 5, 6, 8, tzinfo=UTC)
+MINUTE = timedelta(minutes=1)
+PAST_MINUTES = 13
+AUTHORS = ["ada", "bruno", "chen", "dara", "emil", "farah"]
 SERVICES = ["api", "billing", "gateway", "search", "web"]
 
 
 def rounds() -> Iterator[dict[str, list[Row]]]:
-    """Yields an hour of messages, without end. The build system speaks Kafka."""
+    """Yields the messages of each past minute, and then those since the last round, without end."""
     chance = random.Random(5)
     waiting: list[Row] = []
-    for hour in itertools.count():
-        begin = START + timedelta(hours=hour)
-        for _ in range(40):
-            waiting += change(chance, begin + timedelta(seconds=chance.randrange(3600)))
+    end = datetime.now(UTC) - PAST_MINUTES * MINUTE
+    while True:
+        begin = end
+        end = min(begin + MINUTE, datetime.now(UTC))
+        for _ in range(int(40 * ((end - begin) / MINUTE) + chance.random())):
+            waiting += change(chance, begin + chance.random() * (end - begin))
         # A tenth of the messages are held up, and arrive after those that follow them.
-        end = begin + timedelta(hours=1)
         due: list[Row] = []
         held: list[Row] = []
         for message in waiting:
@@ -37,6 +39,7 @@ def rounds() -> Iterator[dict[str, list[Row]]]:
 def change(chance: random.Random, at: datetime) -> Iterator[Row]:
     """Yields the messages about one change. A failed build or deployment ends them."""
     service, commit = chance.choice(SERVICES), f"{chance.getrandbits(40):010x}"
+    author = chance.choice(AUTHORS)
     region = chance.choice(["prod_eu", "prod_us"])
     steps = ["ci.git.merged", "ci.build.started"]
     if chance.random() < 0.15:
@@ -52,7 +55,8 @@ def change(chance: random.Random, at: datetime) -> Iterator[Row]:
             "topic": f"org.example.{step}",
             "object": service,
             "change": commit,
+            "author": author,
             "at": at,
             "body": {"branch": "main", "agent": f"runner-{chance.randrange(8)}"},
         }
-        at += timedelta(seconds=chance.randint(20, 400 * (1 + SERVICES.index(service))))
+        at += timedelta(seconds=chance.randint(2, 3 * (2 + SERVICES.index(service))))

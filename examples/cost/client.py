@@ -20,7 +20,7 @@ AGAINST_BILL = """
 WHAT_IF = """
     SELECT team, sum(estimate) AS estimate,
            sum(estimate * CASE WHEN sku = $1 THEN 100 + $2 ELSE 100 END) * 0.01 AS what_if
-    FROM cost.by_sku GROUP BY team ORDER BY team"""
+    FROM cost.rated GROUP BY team ORDER BY team"""
 FORECAST = """
     SELECT team, last_day + 7 AS day, predict(model, last_day + 7 - DATE '1970-01-01') AS forecast
     FROM cost.trend ORDER BY team"""
@@ -40,7 +40,8 @@ class Costs:
     def set_prices(self, prices: list[Row]) -> None:
         """Adds or corrects prices. A correction re-rates all usage in the price's period."""
         upsert = """
-            INSERT INTO prices VALUES (%(sku)s, %(valid_from)s, %(valid_to)s, %(unit_price)s)
+            INSERT INTO finance.prices
+            VALUES (%(sku)s, %(valid_from)s, %(valid_to)s, %(unit_price)s)
             ON CONFLICT (sku, valid_from)
             DO UPDATE SET valid_to = excluded.valid_to, unit_price = excluded.unit_price"""
         with psycopg.connect(self.postgres) as connection:

@@ -1,43 +1,45 @@
 """Generated usage, prices and tags, and generated bills with the columns of FOCUS 1.0."""
 
-import itertools
 import random
 from collections import Counter
 from collections.abc import Iterator
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 
 from alluvium_client import Row
 
-START = datetime(2024, 9, 1, tzinfo=UTC)
-RAISED = date(2024, 9, 4)
+PAST_DAYS = 24
+START = datetime.combine(datetime.now(UTC), time(), UTC) - timedelta(days=PAST_DAYS)
+RAISED = START.date() + timedelta(days=7)
 TEAMS = ["search", "checkout", "learning", "platform"]
 PRICES = {"vm-hour": "0.192", "gpu-hour": "2.48", "disk-gb-hour": "0.011", "egress-gb": "0.09"}
 RESOURCES = [f"{cloud}-{number}" for cloud in ["aws", "azure"] for number in range(12)]
 
 
 def rounds() -> Iterator[dict[str, list[Row]]]:
-    """Yields the rows for each method of the client, a day at a time and without end."""
+    """Yields the rows for each method of the client, for each past day and then for today."""
     chance = random.Random(4)
     tags = [tagged(name, TEAMS[number % 4]) for number, name in enumerate(RESOURCES[:-1])]
     prices = [price(sku, is_raised) for sku in PRICES for is_raised in [False, True]]
-    # The list has the later price of a GPU ten times too low, until the sixth day corrects it.
+    # The list has the later price of a GPU ten times too low. The page has a button for that.
     wrong = price("gpu-hour", True) | {"unit_price": Decimal("0.2728")}
     yield {"set_prices": [*prices, wrong], "tag": tags}
     yesterday: list[Row] = []
-    for number in itertools.count():
+    for number in range(PAST_DAYS):
         day = START + timedelta(days=number)
         today = [sample(chance, it, day, hour) for it in range(24) for hour in range(24)]
         actions = {"meter": today}
         if yesterday:
             actions["deliver_aws_bill"] = bill(chance, "AWS", "aws", yesterday)
             actions["deliver_azure_bill"] = bill(chance, "Microsoft", "azure", yesterday)
-        if number % 10 == 5:
-            actions["set_prices"] = [wrong if number % 20 == 15 else price("gpu-hour", True)]
+        if number == 5:
+            actions["set_prices"] = [price("egress-gb", False) | {"unit_price": Decimal("0.085")}]
         if number % 5 == 4:
             actions["tag"] = [tagged(chance.choice(RESOURCES[:-1]), chance.choice(TEAMS))]
         yield actions
         yesterday = today
+    while True:
+        yield {"meter": [sample(chance, chance.randrange(24), datetime.now(UTC), 0)]}
 
 
 def tagged(resource: str, team: str) -> Row:

@@ -1,5 +1,3 @@
--- Needs a server named `finance` for the database that has the table of postgres.sql, and one named
--- `lake` for the bucket or directory that has the tags and bills.
 CREATE SCHEMA cost;
 
 CREATE STREAM cost.usage (
@@ -7,59 +5,62 @@ CREATE STREAM cost.usage (
   sku TEXT NOT NULL,
   quantity NUMERIC(12, 3) NOT NULL,
   at TIMESTAMPTZ NOT NULL
-) PARTITION BY (resource_id) WITH (event_time = 'at', partitions = 3);
-
-CREATE FOREIGN TABLE cost.price_list SERVER finance OPTIONS (table_name 'prices');
-CREATE SOURCE cost_prices FROM cost.price_list INTO cost.prices;
+) PARTITION BY (resource_id) WITH (event_time = 'at', partitions = 3, retention = '35 days');
 
 -- A later file of tags replaces a resource's earlier ones.
 CREATE TABLE cost.resources (resource_id TEXT PRIMARY KEY, tags JSON);
-CREATE FOREIGN TABLE cost.inventory (resource_id TEXT, tags JSON)
-  SERVER lake OPTIONS (path 'tags', format 'json');
-CREATE SOURCE cost_tags FROM cost.inventory INTO cost.resources WITH (interval = '1s');
 
--- The columns of FOCUS 1.0 that are used here. One cloud delivers Parquet, and the other CSV.
-CREATE FOREIGN TABLE cost.aws_export (
+-- The columns of FOCUS 1.0 that are used here.
+CREATE STREAM cost.bills (
   providername TEXT, resourceid TEXT, chargeperiodstart TIMESTAMPTZ, billedcost NUMERIC(26, 14)
-) SERVER lake OPTIONS (path 'bills/aws', format 'parquet');
-CREATE FOREIGN TABLE cost.azure_export (
-  providername TEXT, resourceid TEXT, chargeperiodstart TIMESTAMPTZ, billedcost NUMERIC(26, 14)
-) SERVER lake OPTIONS (path 'bills/azure', format 'csv');
-CREATE SOURCE cost_aws FROM cost.aws_export INTO cost.aws_bill WITH (interval = '1s');
-CREATE SOURCE cost_azure FROM cost.azure_export INTO cost.azure_bill WITH (interval = '1s');
+) WITH (retention = '400 days');
 
--- Usage is summed by day first, so a corrected price re-rates days and not every sample.
-CREATE VIEW cost.rated AS
-SELECT coalesce(r.tags->>'team', 'untagged') AS team, u.sku, u.day,
-       u.quantity * p.unit_price AS estimate
-FROM (
-  SELECT resource_id, sku, at::date AS day, sum(quantity) AS quantity FROM cost.usage GROUP BY 1, 2, 3
-) u
-JOIN cost.prices p ON p.sku = u.sku AND p.valid_from <= u.day AND u.day < p.valid_to
-LEFT JOIN cost.resources r ON r.resource_id = u.resource_id;
+-- Usage is summed by day first. The sums outlast the samples, and a corrected price re-rates only them.
+CREATE MATERIALIZED VIEW cost.daily WITH (retention = '400 days') AS
+SELECT tumble(at, INTERVAL '1 day') AS day, resource_id, sku, sum(quantity) AS quantity
+FROM cost.usage GROUP BY 1, 2, 3;
 
-CREATE MATERIALIZED VIEW cost.by_team WITH (dataflow = true) AS
-SELECT rank() OVER (ORDER BY sum(estimate) DESC) AS place, team, sum(estimate) AS estimate
-FROM cost.rated GROUP BY team ORDER BY place, team;
+-- The last 30 days, each at the prices that were valid on it. The views below share this join.
+CREATE MATERIALIZED VIEW cost.rated AS
+SELECT coalesce(r.tags->>'team', 'untagged') AS team, u.sku, u.day::date AS day,
+       sum(u.quantity * p.unit_price) AS estimate
+FROM cost.daily u
+JOIN finance.prices p ON p.sku = u.sku AND p.valid_from <= u.day::date AND u.day::date < p.valid_to
+LEFT JOIN cost.resources r ON r.resource_id = u.resource_id
+WHERE u.day > now() - INTERVAL '30 days'
+GROUP BY 1, 2, 3 ORDER BY 1, 2, 3;
 
-CREATE MATERIALIZED VIEW cost.by_sku WITH (dataflow = true) AS
-SELECT team, sku, sum(estimate) AS estimate FROM cost.rated GROUP BY team, sku ORDER BY team, sku;
+CREATE MATERIALIZED VIEW cost.by_team AS
+SELECT rank() OVER (ORDER BY estimate DESC) AS place, team, estimate, per_30_days AS budget
+FROM (SELECT team, sum(estimate) AS estimate FROM cost.rated GROUP BY team) totals
+LEFT JOIN finance.budgets USING (team) ORDER BY place, team;
 
-CREATE MATERIALIZED VIEW cost.against_bill WITH (dataflow = true) AS
+CREATE MATERIALIZED VIEW cost.against_bill AS
 WITH estimated AS (
   SELECT team, day, sum(estimate) AS estimate FROM cost.rated GROUP BY team, day
 ), billed AS (
   SELECT coalesce(r.tags->>'team', 'untagged') AS team, chargeperiodstart::date AS day,
          sum(billedcost) AS billed
-  FROM (SELECT * FROM cost.aws_bill UNION ALL SELECT * FROM cost.azure_bill) b
-  LEFT JOIN cost.resources r ON r.resource_id = b.resourceid
+  FROM cost.bills b LEFT JOIN cost.resources r ON r.resource_id = b.resourceid
+  WHERE chargeperiodstart > now() - INTERVAL '30 days'
   GROUP BY 1, 2
 )
 SELECT team, day, estimate, billed, billed - estimate AS gap
 FROM estimated FULL JOIN billed USING (team, day) ORDER BY team, day DESC;
 
--- Each team's daily cost as a line over time. It is fitted again when the past is re-rated.
-CREATE MATERIALIZED VIEW cost.trend WITH (dataflow = true) AS
+-- A line through each team's complete days. It is fitted again when the past is re-rated.
+CREATE MATERIALIZED VIEW cost.trend WITH (history = '1 hour') AS
 SELECT team, max(day) AS last_day, linear_regression(estimate, day - DATE '1970-01-01') AS model
-FROM (SELECT team, day, sum(estimate) AS estimate FROM cost.rated GROUP BY team, day) daily
+FROM cost.against_bill WHERE estimate IS NOT NULL AND day < current_date
 GROUP BY team ORDER BY team;
+
+-- Each team is a user with this role. The same policy serves all of them, also in subscriptions.
+CREATE ROLE teams;
+GRANT SELECT ON cost.rated TO teams;
+GRANT SELECT ON cost.by_team TO teams;
+GRANT SELECT ON cost.against_bill TO teams;
+GRANT SELECT ON cost.trend TO teams;
+CREATE POLICY own_team ON cost.rated TO teams USING (team = current_user);
+CREATE POLICY own_team ON cost.by_team TO teams USING (team = current_user);
+CREATE POLICY own_team ON cost.against_bill TO teams USING (team = current_user);
+CREATE POLICY own_team ON cost.trend TO teams USING (team = current_user);

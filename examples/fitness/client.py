@@ -5,9 +5,8 @@ from alluvium_client import Client, Row
 PREFERENCES = ["popularity", "distance", "elevation", "interruptions"]
 
 LEADERBOARD = """
-    SELECT rank() OVER (ORDER BY best_s) AS place, athlete_id, best_s FROM (
-      SELECT athlete_id, best_s FROM fitness.best WHERE segment_id = $1 ORDER BY best_s LIMIT 5
-    ) first ORDER BY place, athlete_id"""
+    SELECT place, athlete_id, best_s FROM fitness.leaders WHERE segment_id = $1
+    ORDER BY place, athlete_id LIMIT 5"""
 LEADERBOARD_OF_YEAR = """
     SELECT rank() OVER (ORDER BY best_s) AS place, athlete_id, best_s FROM (
       SELECT athlete_id, best_s FROM fitness.best_of_year WHERE segment_id = $1 AND year = $2
@@ -45,6 +44,10 @@ class Rides:
     def load_segments(self, segments: list[Row]) -> None:
         with self.db.producer("rides-segments", "fitness.segments") as producer:
             producer.extend(segments[producer.position :])
+
+    def load_athletes(self, athletes: list[Row]) -> None:
+        with self.db.producer("rides-athletes", "fitness.athletes") as producer:
+            producer.extend(athletes[producer.position :])
 
     def upload(self, efforts: list[Row]) -> None:
         with self.efforts:

@@ -3,6 +3,7 @@
 import itertools
 import math
 import random
+import string
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
@@ -10,7 +11,15 @@ from alluvium_client import Row
 
 SIDE = 20
 ATHLETES = 300
-SEGMENTS = [(1200, 80), (3000, 20), (5200, 310), (800, 5), (9000, 140), (2100, 190)]
+NAMES = ["Ada", "Bruno", "Chen", "Dara", "Emil", "Farah", "Gus", "Hana", "Ivo", "Jun", "Kai", "Lea"]
+SEGMENTS = [
+    ("Castle Hill", 1200, 80),
+    ("River Path", 3000, 20),
+    ("Quarry Climb", 5200, 310),
+    ("Harbour Sprint", 800, 5),
+    ("Forest Loop", 9000, 140),
+    ("The Wall", 2100, 190),
+]
 TODAY = datetime(2024, 6, 1, tzinfo=UTC)
 
 
@@ -19,10 +28,12 @@ def rounds() -> Iterator[dict[str, list[Row]]]:
     chance = random.Random(2)
     roads = list(town(chance))
     segments = [
-        {"segment_id": number, "length_m": length, "climb_m": climb}
-        for number, (length, climb) in enumerate(SEGMENTS)
+        {"segment_id": number, "name": name, "length_m": length, "climb_m": climb}
+        for number, (name, length, climb) in enumerate(SEGMENTS)
     ]
-    yield {"load_roads": roads, "load_segments": segments}
+    names = [f"{name} {initial}." for initial in string.ascii_uppercase for name in NAMES]
+    athletes = [{"athlete_id": number, "name": names[number]} for number in range(ATHLETES)]
+    yield {"load_roads": roads, "load_segments": segments, "load_athletes": athletes}
     # Riders like the western and northern edges of the town.
     liking = [30 if road["x"] < 500 or 3300 < road["y"] else 1 for road in roads]
     numbers = itertools.count()
@@ -60,7 +71,7 @@ def town(chance: random.Random) -> Iterator[Row]:
 
 def effort(chance: random.Random, number: int, minute: int) -> Row:
     athlete, segment = chance.randrange(ATHLETES), chance.randrange(len(SEGMENTS))
-    length, climb = SEGMENTS[segment]
+    _, length, climb = SEGMENTS[segment]
     seconds = (length / 9 + 2.5 * climb) * (1 + athlete * 37 % 100 / 200) * chance.uniform(1, 1.15)
     # A third of the uploads are late, by up to two years.
     late = timedelta(days=chance.randrange(730) if chance.random() < 1 / 3 else 0)
@@ -76,4 +87,6 @@ def effort(chance: random.Random, number: int, minute: int) -> Row:
 def passing(chance: random.Random, road: Row) -> Row:
     """The traffic lights are in the north-western half of the town."""
     stopped = chance.randrange(60) if road["x"] < road["y"] + 600 else chance.randrange(3)
-    return {"source": road["source"], "target": road["target"], "stopped_s": stopped}
+    # Some riders upload their passes hours later.
+    at = datetime.now(UTC) - timedelta(hours=3 if stopped % 7 == 2 else 0)
+    return {"source": road["source"], "target": road["target"], "stopped_s": stopped, "at": at}

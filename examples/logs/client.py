@@ -1,13 +1,12 @@
-"""A log service: it ships raw lines and OTLP records, shows their health, and follows alerts."""
+"""A log service: it ships raw lines and OTLP records, and reads the health of services."""
 
 import itertools
 import json
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterator
 
-from alluvium_client import Client, Row, Subscription
+from alluvium_client import Client, Row
 
 MINUTES = """
     SELECT minute, entries, error_rate, week_ago, p50_ms, p99_ms,
@@ -19,10 +18,7 @@ TEMPLATES = """
     SELECT template, entries, last_at FROM logs.templates WHERE service = $1
     ORDER BY entries DESC, template LIMIT 5"""
 ALERTS = "SELECT * FROM logs.alerts ORDER BY minute DESC, service LIMIT 5"
-# The newest entry stands for the present, so that old logs can be replayed too.
-SILENT_HOSTS = """
-    SELECT host, last_at FROM logs.hosts
-    WHERE last_at < (SELECT max(last_at) FROM logs.hosts) - INTERVAL '3 minutes' ORDER BY host"""
+SILENT_HOSTS = "SELECT host, last_at FROM logs.silent_hosts ORDER BY host"
 EXPORT_ATTEMPTS = 200
 
 
@@ -60,9 +56,6 @@ class Logs:
                 time.sleep(0.2)
         raise ConnectionError(f"none of {self.otlp} accepts OTLP")
 
-    def watch_alerts(self) -> Subscription:
-        return self.db.subscribe("logs.alerts")
-
     def page(self, service: str = "web") -> dict[str, list[Row]]:
         return {
             "By minute": self.db.query(MINUTES, service).rows(),
@@ -70,19 +63,3 @@ class Logs:
             "Alerts": self.db.query(ALERTS).rows(),
             "Silent hosts": self.db.query(SILENT_HOSTS).rows(),
         }
-
-
-def notifications(alerts: Subscription) -> Iterator[tuple[str, Row]]:
-    """Yields each alert once when it is `raised`, and again if late entries get it `cleared`."""
-    known: dict[object, Row] = {}
-    for changes in alerts:
-        current = {} if changes.is_snapshot else dict(known)
-        for row in changes.rows():
-            key = (row["service"], row["minute"])
-            if row.pop("_change") == "upsert":
-                current[key] = row
-            elif current.get(key) == row:
-                del current[key]
-        yield from (("raised", row) for key, row in current.items() if key not in known)
-        yield from (("cleared", row) for key, row in known.items() if key not in current)
-        known = current

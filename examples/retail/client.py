@@ -11,6 +11,8 @@ PANELS = {
         FROM retail.top_reviews WHERE product_id = $1 ORDER BY place""",
     "Customers also bought": """
         SELECT place, title, orders FROM retail.also_bought WHERE product_id = $1 ORDER BY place""",
+    "Sold in the last hour": """
+        SELECT price, copies, revenue FROM retail.sales WHERE product_id = $1 ORDER BY price""",
 }
 BEST_RATED = """
     SELECT product_id, title, reviews, score FROM retail.ratings
@@ -26,11 +28,18 @@ class Shop:
         self.reviews = db.producer("shop-reviews", "retail.reviews")
         self.votes = db.producer("shop-votes", "retail.votes")
 
+    def open(self, products: list[Row]) -> None:
+        """Fills the catalog, and waits until orders find their prices."""
+        self.edit_catalog(products)
+        self.db.script("WAIT FOR SOURCE shop; SELECT count(*) FROM retail.sales")
+
     def edit_catalog(self, products: list[Row]) -> None:
-        """Writes to PostgreSQL alone. The source brings the change into the views."""
+        """Adds or renames products in PostgreSQL. The source brings that into the views."""
         upsert = """
-            INSERT INTO products VALUES (%(product_id)s, %(title)s, %(genre)s)
-            ON CONFLICT (product_id) DO UPDATE SET title = excluded.title, genre = excluded.genre"""
+            INSERT INTO shop.products
+            SELECT %(product_id)s, %(title)s, genre_id, %(price)s
+            FROM shop.genres WHERE name = %(genre)s
+            ON CONFLICT (product_id) DO UPDATE SET title = excluded.title"""
         with psycopg.connect(self.postgres) as connection:
             connection.cursor().executemany(upsert, products)
 

@@ -1,10 +1,12 @@
-"""The shop's activity. Customers, days and sizes of orders are CDNOW's; the rest is generated."""
+"""The shop's activity. Customers and sizes of orders are CDNOW's; the rest is generated."""
 
 import csv
 import gzip
 import itertools
 import random
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from pathlib import Path
 
 from alluvium_client import Row
@@ -17,13 +19,23 @@ TITLES = [
     for second in ["Rivers", "Hours", "Gardens", "Signals", "Roads"]
 ]
 OPINIONS = ["Not for me.", "One good track.", "Pleasant enough.", "Grows on you.", "A classic."]
+REMARKS = [
+    "The second half is much slower than the first.",
+    "It sounds best on headphones.",
+    "I bought it after hearing them live.",
+    "The booklet has all the lyrics.",
+    "Quite unlike their first record.",
+    "It has been in the car for a month.",
+    "Start with the title track.",
+]
+NAMES = ["Ada", "Bruno", "Chen", "Dara", "Emil", "Farah", "Gus", "Hana", "Ivo", "Jun"]
 ORDERS_PER_ROUND = 100
 
 
 def rounds() -> Iterator[dict[str, list[Row]]]:
     """Yields the rows for each method of the client, until the orders run out."""
     chance = random.Random(1)
-    yield {"edit_catalog": [product(number, title) for number, title in enumerate(TITLES)]}
+    yield {"open": [product(number, title) for number, title in enumerate(TITLES)]}
     with gzip.open(PURCHASES, "rt") as file:
         orders = list(enumerate(csv.DictReader(file)))
     review_ids = itertools.count()
@@ -51,26 +63,37 @@ def rounds() -> Iterator[dict[str, list[Row]]]:
 
 
 def product(number: int, title: str) -> Row:
-    return {"product_id": number, "title": title, "genre": GENRES[number % len(GENRES)]}
+    genre = GENRES[number % len(GENRES)]
+    price = Decimal("11.99") + number % 9
+    return {"product_id": number, "title": title, "genre": genre, "price": price}
 
 
 def order_lines(chance: random.Random, number: int, order: Row) -> Iterator[Row]:
     """Picks the CDs of an order. A customer prefers one genre."""
     customer = int(order["customer_id"])
     weights = [1 + 9 * ((it - customer) % len(GENRES) == 0) for it in range(len(TITLES))]
+    # Every tenth order comes from a store that uploads its sales the next day.
+    ordered_at = datetime.now(UTC) - timedelta(days=1 if number % 10 == 0 else 0)
     for picked in chance.choices(range(len(TITLES)), weights, k=int(order["quantity"])):
         yield {
             "order_id": number,
             "customer_id": customer,
             "product_id": picked,
-            "ordered_on": order["purchased_on"],
+            "ordered_at": ordered_at,
         }
 
 
 def review(chance: random.Random, number: int, line: Row) -> Row:
     stars = min(5, max(1, round(chance.gauss(2.5 + line["product_id"] % 7 / 3, 1))))
-    body = OPINIONS[stars - 1]
-    return {"review_id": number, "product_id": line["product_id"], "stars": stars, "body": body}
+    customer = line["customer_id"]
+    return {
+        "review_id": number,
+        "product_id": line["product_id"],
+        "customer_id": customer,
+        "author": f"{NAMES[customer % len(NAMES)]} {chr(ord('A') + customer % 23)}.",
+        "stars": stars,
+        "body": f"{OPINIONS[stars - 1]} {REMARKS[number % len(REMARKS)]}",
+    }
 
 
 def vote(chance: random.Random, review_id: int) -> Row:

@@ -3,10 +3,10 @@
 use std::fs::Permissions;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use alluvium_base::config::{self, Config, Flags, Variables};
-use alluvium_cli::demo::DemoArgs;
+use alluvium_cli::demo::{DemoArgs, application};
 use alluvium_cli::greeting::Greeting;
 use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
@@ -24,10 +24,11 @@ const SETTINGS: [(&str, &str); 5] = [
 ];
 
 /// Runs the demo until its time is up or it is interrupted, and deletes its data.
-pub fn run(args: &DemoArgs, plain: bool) -> anyhow::Result<()> {
+/// `program` is the path of this binary, which only an application needs.
+pub fn run(args: &DemoArgs, program: std::io::Result<PathBuf>, plain: bool) -> anyhow::Result<()> {
     // The node handles signals only once its store is open. One that came earlier would kill the
     // process and leave the directory behind.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let interrupted = runtime.block_on(async { interruption() }).context("handle signals")?;
 
     let dir = tempfile::Builder::new()
@@ -35,6 +36,18 @@ pub fn run(args: &DemoArgs, plain: bool) -> anyhow::Result<()> {
         .permissions(Permissions::from_mode(0o700))
         .tempdir()
         .context("create a temporary directory; TMPDIR chooses its place")?;
+    if let Some(name) = args.application {
+        let program = program.context("find the path of this program")?;
+        runtime.block_on(application::run(
+            name,
+            &program,
+            dir.path(),
+            args.duration,
+            interrupted,
+        ))?;
+        return dir.close().context("delete the demo's data");
+    }
+
     let config = configure(dir.path())?;
     let traces = alluvium_base::logging::start(&config.log, None, plain);
     let mut shown = Ok(());

@@ -29,7 +29,7 @@ fn main() -> ExitCode {
                 Exit::Usage
             }
         },
-        Command::Demo(args) => match demo::run(&args, is_plain()) {
+        Command::Demo(args) => match demo::run(&args, std::env::current_exe(), is_plain()) {
             Ok(()) => Exit::Done,
             Err(error) => {
                 print_error(&format!("{error:#}"));

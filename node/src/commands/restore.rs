@@ -18,6 +18,7 @@ use alluvium_cli::error::CliError;
 use alluvium_core::ids::{GroupId, Index, Offset, PartitionNumber, SegmentId, Term, ViewId};
 use alluvium_core::meta::FIRST_NODE;
 use alluvium_core::replica::{Checkpoint, LogPosition, Machine, Members};
+use alluvium_dataflow::staged::restored_run;
 use alluvium_service::view::dataflow_store::place_of;
 use alluvium_store::{
     Identity, Restoring, SegmentOffer, SnapshotOffer, Staging, StoreError, StoreOptions, ViewChunk,
@@ -67,7 +68,11 @@ pub async fn restore(args: &RestoreArgs) -> Result<Manifest, CliError> {
         restoring.install(*group, &checkpoint).map_err(failed)?;
     }
     for state in states {
-        import(&folder, state, &restoring).await?;
+        let row = import(&folder, state, &restoring).await?;
+        let view = ViewId(state.generation);
+        if let Some(run) = restored_run(&catalog, view, &row) {
+            catalog.restore_run(view, run);
+        }
     }
     let checkpoint = Checkpoint { position: BEGINNING, members, state: catalog.checkpoint() };
     restoring.install(GroupId::META, &checkpoint).map_err(failed)?;
@@ -100,12 +105,13 @@ fn failed(error: StoreError) -> CliError {
     CliError::Failed(error.to_string())
 }
 
-/// Imports the state of one view partition, or of all shards of a dataflow.
+/// Imports the state of one view partition, or of all shards of a dataflow. Returns the last
+/// progress row.
 async fn import(
     folder: &Folder,
     state: &ViewStateEntry,
     restoring: &Restoring,
-) -> Result<(), CliError> {
+) -> Result<Vec<u8>, CliError> {
     let view = ViewId(state.generation);
     let failed = |error: StoreError| CliError::Failed(format!("{}: {error}", state.file.file));
     let mut id = ViewPartitionId { view, partition: PartitionNumber(state.partition) };
@@ -114,6 +120,7 @@ async fn import(
     let mut unfinished = None;
     let mut rows = 0;
     let mut shard = 0;
+    let mut progress = Vec::new();
     while let Some(piece) = reading.next().await? {
         pending.extend_from_slice(&piece);
         loop {
@@ -122,6 +129,7 @@ async fn import(
                 break;
             }
             let is_last = chunk.progress_row().is_some();
+            progress = chunk.progress_row().unwrap_or_default().to_vec();
             rows += chunk.rows.len() as u64;
             let mut import = match unfinished.take() {
                 Some(import) => import,
@@ -140,7 +148,7 @@ async fn import(
             id = place_of(view, shard, false);
         }
     }
-    unfinished.map_or(Ok(()), ViewImport::finish).map_err(failed)
+    unfinished.map_or(Ok(()), ViewImport::finish).map(|()| progress).map_err(failed)
 }
 
 /// Describes a partition's files as a snapshot offer, as used between replicas.

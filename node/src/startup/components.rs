@@ -417,6 +417,7 @@ impl Starting<'_> {
             store,
             cluster,
             peers,
+            sessions: Arc::default(),
             remote_ends: Default::default(),
             log_failures: Default::default(),
             warm_up: Default::default(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use alluvium_base::clock;
 use alluvium_core::meta::access::caller::Secret;
 use alluvium_core::meta::access::{ADMIN, AUDIT, AccessCommand, QuotaChanges};
+use alluvium_core::meta::version::KAFKA_ACCESS;
 use alluvium_core::meta::{MetaCommand, MetaOutcome};
 use alluvium_runtime::cluster::Cluster;
 use alluvium_runtime::error::ChangeError;
@@ -59,8 +60,13 @@ pub async fn ensure(
         "the password in {} has fewer than {PASSWORD_BYTES_MIN} bytes",
         file.display()
     );
-    let verifiers = make_verifiers(Secret::new(password)).await?;
+    let mut verifiers = make_verifiers(Secret::new(password)).await?;
     anyhow::ensure!(verifiers.is_some(), "the password in {} cannot be used", file.display());
+    if let Some(verifiers) = &mut verifiers
+        && cluster.known().version < KAFKA_ACCESS
+    {
+        verifiers.sha512 = None;
+    }
     let name = ADMIN.to_owned();
     let (login, quotas) = (Some(true), QuotaChanges::new());
     let alter = AccessCommand::AlterRole { name, login, verifiers, quotas };

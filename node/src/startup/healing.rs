@@ -11,6 +11,8 @@ use alluvium_runtime::cluster::risk::Reason;
 use alluvium_service::node::Node;
 use alluvium_store::{Database, Replacement};
 
+use super::node_name;
+
 /// The interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -90,7 +92,7 @@ pub(super) async fn retire_lost_ids(node: Arc<Node>) {
 fn is_former(member: &Member, me: &Member) -> bool {
     matches!(member.state, MemberState::Active | MemberState::Draining)
         && member.node < me.node
-        && member.name == me.name
+        && node_name::are_equivalent(&member.name, &me.name)
         && member.addresses.peer == me.addresses.peer
 }
 

@@ -8,6 +8,7 @@ mod first_admin;
 mod healing;
 mod heap;
 mod join;
+mod node_name;
 mod presence;
 mod ready_file;
 mod rediscovery;
@@ -22,6 +23,7 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_base::config::Config;
 use alluvium_base::panic;
 use alluvium_base::trace::export::SpanQueue;
+use alluvium_base::watchdog::Watchdog;
 use alluvium_cli::greeting::Greeting;
 use alluvium_net::join_token;
 use alluvium_net::tls::Tls;
@@ -32,7 +34,7 @@ use alluvium_store::nice;
 use anyhow::Context;
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
 
 use self::storage::Storage;
@@ -72,7 +74,7 @@ pub type WhileServing<'a> = Box<dyn FnOnce(Greeting) -> LocalBoxFuture<'a, ()> +
 /// Runs a node until it is told to stop, or must restart. `while_serving` begins when the node is
 /// ready, and the node stops if it returns.
 pub fn run(
-    config: Config,
+    mut config: Config,
     traces: Option<SpanQueue>,
     while_serving: WhileServing<'_>,
 ) -> anyhow::Result<Ended> {
@@ -81,9 +83,10 @@ pub fn run(
     abort_on_panic();
     heap::set_up();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let io = runtime("io", IO_THREADS_MIN.max(cores / 2), 0)?;
+    let io = runtime(Builder::new_multi_thread(), "io", IO_THREADS_MIN.max(cores / 2), 0)?;
     let storage = Storage::open(&config, cores, &io)?;
     let store = storage.store.clone();
+    config.name = node_name::choose(&config, &store)?;
     if let Some(path) = &config.ready_file {
         ready_file::forget(path)?;
     }
@@ -93,7 +96,10 @@ pub fn run(
     if let Some(join) = &config.join_token {
         io.block_on(join_token::fetch(join, &config.name))?;
     }
-    let query = runtime("query", cores, nice::QUERY)?;
+    let mut builder = Builder::new_multi_thread();
+    let watchdog = Watchdog::install(&mut builder);
+    let query = runtime(builder, "query", cores, nice::QUERY)?;
+    io.spawn(watchdog.run(query.handle().clone()));
     let served = System::new().block_on(serve(
         &config,
         storage,
@@ -135,8 +141,13 @@ fn remove_spilled(dir: &Path) {
     }
 }
 
-fn runtime(name: &'static str, threads: usize, nice: i32) -> anyhow::Result<Runtime> {
-    tokio::runtime::Builder::new_multi_thread()
+fn runtime(
+    mut builder: Builder,
+    name: &'static str,
+    threads: usize,
+    nice: i32,
+) -> anyhow::Result<Runtime> {
+    builder
         .worker_threads(threads)
         .thread_stack_size(STACK_BYTES)
         .on_thread_start(move || nice::set(nice))

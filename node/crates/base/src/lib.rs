@@ -10,7 +10,8 @@
 //! # Reading order
 //!
 //! Start with [`config`], then [`metrics`], [`trace`] and [`logging`]. The modules [`clock`],
-//! [`coalesce`], [`crypto`], [`panic`](mod@panic) and [`process`] are small, independent utilities.
+//! [`coalesce`], [`crypto`], [`panic`](mod@panic), [`process`] and [`watchdog`] are small,
+//! independent utilities.
 #![forbid(unsafe_code)]
 
 pub mod clock;
@@ -22,3 +23,4 @@ pub mod metrics;
 pub mod panic;
 pub mod process;
 pub mod trace;
+pub mod watchdog;

@@ -34,7 +34,7 @@ pub struct Cli {
 pub enum Command {
     /// Start a node (by default, a single-node cluster in ./alluvium-data)
     Start(start::StartArgs),
-    /// Start a temporary node with sample events flowing into views
+    /// Start a temporary node with sample events flowing into views, or an application
     ///
     /// The node listens on loopback, and ignores the configuration and the ALLUVIUM_ variables. Its
     /// data is deleted when it stops.

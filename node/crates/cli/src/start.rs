@@ -77,6 +77,9 @@ fn with_alias(key: &'static Key) -> impl Iterator<Item = Arg> {
 fn arg(key: &'static Key) -> Arg {
     let help = match key.default {
         "" => key.help.to_owned(),
+        default if key.name == "name" => {
+            format!("{} [default: {default}, with a suffix if it has seeds and no TLS]", key.help)
+        }
         default => format!("{} [default: {default}]", key.help),
     };
     let arg = Arg::new(key.name).long(key.flag).help(help);
@@ -172,6 +175,7 @@ mod tests {
             stored_key: [201; 32],
             server_key: [201; 32],
             argon2: SECRET.into(),
+            sha512: None,
         };
         let holders: [&dyn fmt::Debug; 6] =
             [&Secret::new(SECRET), &variables, &config, &typed, &made, &verifiers];

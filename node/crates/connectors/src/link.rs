@@ -6,7 +6,7 @@ use alluvium_base::config::size::parse_duration;
 use alluvium_core::foreign::{ForeignKind, Options, Remote};
 
 use crate::files::FileOptions;
-use crate::kafka::ConsumeOptions;
+use crate::kafka::{ConsumeOptions, Delivery, Start};
 use crate::postgres::replication::ReplicateOptions;
 use crate::{ConnectorError, Result};
 
@@ -33,7 +33,9 @@ pub enum Method {
     /// From a Kafka topic.
     Consume(ConsumeOptions),
     /// Into a Kafka topic, with these columns as the key unless it is the view's own.
-    Publish(Option<Vec<String>>),
+    Publish(Option<Vec<String>>, Delivery),
+    /// From a raw stream into a Kafka topic, record by record.
+    Forward(Start),
     /// To a web address, as requests.
     Post(WebhookOptions),
 }
@@ -60,8 +62,15 @@ impl Method {
                     }
                 }
             }
+            (ForeignKind::Sink, Remote::Topic { .. })
+                if options.get("format").is_some_and(|it| it == "raw") =>
+            {
+                left.remove("format");
+                Method::Forward(Start::take(&mut left)?)
+            }
             (ForeignKind::Sink, Remote::Topic { .. }) => {
-                Method::Publish(left.remove("key").as_deref().map(column_names))
+                let key = left.remove("key").as_deref().map(column_names);
+                Method::Publish(key, Delivery::take(&mut left)?)
             }
             (_, Remote::Topic { .. }) => Method::Consume(ConsumeOptions::take(&mut left)?),
             (_, Remote::Files { .. }) => {
@@ -87,8 +96,9 @@ impl Method {
             Method::Replicate(_) => "mode, publication and max_retained_wal",
             Method::Poll(_) | Method::Load(..) => "mode and interval",
             Method::Mirror => "no options",
-            Method::Consume(_) => "format and start",
-            Method::Publish(_) => "key",
+            Method::Consume(_) => "format, start, mode and partitions",
+            Method::Forward(_) => "start",
+            Method::Publish(..) => "key and delivery",
             Method::Post(_) => "batch_rows and key",
             Method::Export(_) | Method::ExportChanges(_) => "mode, interval, and format 'parquet'",
         };

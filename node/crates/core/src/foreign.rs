@@ -1,5 +1,5 @@
 //! The catalog's objects for data that lives elsewhere: secrets, servers, foreign tables, and the
-//! sources and sinks that keep a copy on the other side.
+//! sources and sinks that keep a copy on the other side. SQL functions are kept with them.
 //!
 //! An object is known by its *key*. That of a foreign table is its name, which it shares with
 //! streams and views. Any other key has the form `server shop`. Owners and grants use the same
@@ -39,6 +39,8 @@ pub enum ForeignKind {
     Source,
     /// A continuous copy out of a stream, table or view.
     Sink,
+    /// The SQL functions of one name.
+    Function,
 }
 
 /// The protocol of a server, which SQL calls its foreign data wrapper.
@@ -145,6 +147,8 @@ pub enum Definition {
     Source(Link),
     /// A sink.
     Sink(Link),
+    /// The `CREATE FUNCTION` statement of each function of one name.
+    Function(Vec<String>),
 }
 
 /// The progress of a source or sink, as last reported.
@@ -183,12 +187,13 @@ pub struct ForeignObject {
 
 impl ForeignKind {
     /// All kinds, in the order of their tags in the catalog's encoding.
-    pub const ALL: [ForeignKind; 5] = [
+    pub const ALL: [ForeignKind; 6] = [
         ForeignKind::Secret,
         ForeignKind::Server,
         ForeignKind::Table,
         ForeignKind::Source,
         ForeignKind::Sink,
+        ForeignKind::Function,
     ];
 
     /// Returns the words for this kind, in lower case.
@@ -200,6 +205,7 @@ impl ForeignKind {
             ForeignKind::Table => "foreign table",
             ForeignKind::Source => "source",
             ForeignKind::Sink => "sink",
+            ForeignKind::Function => "function",
         }
     }
 
@@ -296,6 +302,7 @@ impl Definition {
             Definition::Table(_) => ForeignKind::Table,
             Definition::Source(_) => ForeignKind::Source,
             Definition::Sink(_) => ForeignKind::Sink,
+            Definition::Function(_) => ForeignKind::Function,
         }
     }
 
@@ -304,7 +311,10 @@ impl Definition {
     pub fn link(&self) -> Option<&Link> {
         match self {
             Definition::Source(link) | Definition::Sink(link) => Some(link),
-            Definition::Secret(_) | Definition::Server(_) | Definition::Table(_) => None,
+            Definition::Secret(_)
+            | Definition::Function(_)
+            | Definition::Server(_)
+            | Definition::Table(_) => None,
         }
     }
 
@@ -312,7 +322,7 @@ impl Definition {
     #[must_use]
     pub fn uses_kafka(&self) -> bool {
         let remote = match self {
-            Definition::Secret(_) => return false,
+            Definition::Secret(_) | Definition::Function(_) => return false,
             Definition::Server(server) => return server.wrapper == Wrapper::Kafka,
             Definition::Table(table) => &table.remote,
             Definition::Source(link) | Definition::Sink(link) => &link.remote,
@@ -325,7 +335,7 @@ impl Definition {
     pub fn uses_schema_sources(&self) -> bool {
         let is_schema = |remote: &Remote| matches!(remote, Remote::Schema { .. });
         match self {
-            Definition::Secret(_) | Definition::Server(_) => false,
+            Definition::Secret(_) | Definition::Function(_) | Definition::Server(_) => false,
             Definition::Table(table) => is_schema(&table.remote),
             Definition::Source(link) | Definition::Sink(link) => {
                 is_schema(&link.remote) || link.options.contains_key("max_retained_wal")
@@ -351,7 +361,7 @@ impl Definition {
     pub fn uses(&self) -> Vec<String> {
         let server = |remote: &Remote| remote.server().map(|name| ForeignKind::Server.key(name));
         match self {
-            Definition::Secret(_) => Vec::new(),
+            Definition::Secret(_) | Definition::Function(_) => Vec::new(),
             Definition::Server(server) => {
                 server.secrets.values().map(|name| ForeignKind::Secret.key(name)).collect()
             }

@@ -9,11 +9,13 @@ use bytes::Bytes;
 use cluster_fuzz::Target;
 
 use crate::change_log::Mark;
+use crate::comment::{Commented, Part as CommentPart};
 use crate::foreign::progress::{Progress, TableRecord};
 use crate::foreign::replication::{SourceTable, TableStatus};
 use crate::foreign::{
     Definition, ForeignKind, ForeignTable, Link, Options, Remote, Server, Status, Wrapper,
 };
+use crate::growth::Routing;
 use crate::ids::{
     Epoch, GroupId, Index, NodeId, Offset, PartitionNumber, ProducerId, Sequence, StreamId, ViewId,
 };
@@ -24,18 +26,24 @@ use crate::meta::access::{
     Verifiers,
 };
 use crate::meta::change_logs::SetChangeLog;
+use crate::meta::cleanup::{CleanupChange, CompactionPoint};
 use crate::meta::erasures::Erasure;
 use crate::meta::holds::{CopyId, FlushedCopy, HoldChange, InputVersion};
+use crate::meta::rounds::{Round, RoundChange, RoundId, RoundKind};
+use crate::meta::sessions::{AdvisoryLock, LockRequest, SessionChange, SessionId};
 use crate::meta::{Addresses, AlterStream, Deletion, DeletionStep, MemberState, Meta, MetaCommand};
 use crate::meta::{ForeignChange, ForeignCommand, Inheritance, TierChange, TieredFile};
+use crate::meta::{ObjectCommand, SequenceChange};
 use crate::partition::retention::Exempt;
 use crate::partition::{Append, Command, Part, Partition, ProducerSequence};
 use crate::replica::Machine;
+use crate::schema::constraint::{Constraint, ConstraintKind};
 use crate::schema::table::{HISTORY_DEFAULT, TableOptions};
 use crate::schema::{
     Column, ColumnType, Computed, DeletedEvents, EpochUnit, InputPolicy, SchemaChange,
     StreamSchema, UnknownFields,
 };
+use crate::sequence::{NewSequence, SequenceOptions};
 use crate::stream::{Frontier, StreamDefinition, Survive};
 use crate::time::Time;
 use crate::transaction::{Entry, Piece, Step, TransactionId, Write};
@@ -57,7 +65,7 @@ fn stream() -> StreamDefinition {
 }
 
 /// Returns a command for each change of holds.
-fn holds() -> [MetaCommand; 4] {
+fn holds() -> [MetaCommand; 6] {
     let stream = StreamId(1);
     let partition = PartitionNumber(0);
     let start = Offset(5);
@@ -71,7 +79,30 @@ fn holds() -> [MetaCommand; 4] {
     let confirm = HoldChange::Confirm { stream, partition, serial: 1, start };
     let release = HoldChange::Release { stream, partition, start };
     let compact = HoldChange::Compact { table: stream, partition, start, checked: ViewId(1) };
-    [confirm, release, compact, HoldChange::Flushed(vec![copy])].map(MetaCommand::Holds)
+    let change = CleanupChange::Compact {
+        point: CompactionPoint::at(start),
+        checked: ViewId(1),
+        at: Time(1),
+    };
+    let clean = HoldChange::Clean { stream, partition, change };
+    let round = Round { kind: RoundKind::Cut, cut: copy.positions.clone(), closed: Time(2) };
+    let seen = RoundId { view: copy.view, run: 7, number: 0 };
+    let rounds = HoldChange::Rounds(RoundChange::Add(seen, vec![round]));
+    [confirm, release, compact, clean, rounds, HoldChange::Flushed(vec![copy])]
+        .map(MetaCommand::Holds)
+}
+
+/// Returns a command for each change of sessions.
+fn sessions() -> [MetaCommand; 4] {
+    let lock = AdvisoryLock { key: 7, is_pair: false, is_shared: true };
+    let request = LockRequest { sequence: 1, kept: [lock].into(), wanted: Some(lock), waits: true };
+    [
+        SessionChange::Open(SessionId(1), NodeId(1)),
+        SessionChange::Lock(SessionId(1), request),
+        SessionChange::Renew(NodeId(1)),
+        SessionChange::Close(SessionId(1), 1),
+    ]
+    .map(MetaCommand::Session)
 }
 
 fn index() -> IndexDefinition {
@@ -105,6 +136,7 @@ fn meta_commands() -> Vec<MetaCommand> {
         stored_key: [1; 32],
         server_key: [2; 32],
         argon2: "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ$aGFzaA".into(),
+        sha512: None,
     };
     let quotas = QuotaChanges::from([(Quota::Queries, Some(4)), (Quota::QueryMemory, None)]);
     let (name, at) = (String::from("n2"), Time(1));
@@ -160,8 +192,47 @@ fn meta_commands() -> Vec<MetaCommand> {
     ]
     .into_iter()
     .chain(foreign())
+    .chain(objects())
     .chain(holds())
+    .chain(sessions())
     .collect()
+}
+
+/// Returns commands about constraints, sequences and comments.
+fn objects() -> [MetaCommand; 4] {
+    let data_type = ColumnType::Integer;
+    let options = SequenceOptions {
+        data_type,
+        start: 1,
+        increment: 1,
+        min: 1,
+        max: 9,
+        cache: 1,
+        cycles: true,
+    };
+    let mut definition = StreamDefinition { name: "Checked".into(), ..table() };
+    let declarations = definition.schema.declarations_mut();
+    declarations.new_sequences.push(NewSequence {
+        name: "ids".into(),
+        column: "id".into(),
+        options,
+    });
+    declarations.constraints.push(Constraint {
+        name: "c".into(),
+        columns: vec!["id".into()],
+        is_validated: true,
+        kind: ConstraintKind::Check("id <> ''".into()),
+    });
+    [
+        MetaCommand::CreateStream { definition, if_not_exists: false, created_at: Time(1) },
+        MetaCommand::Object(ObjectCommand::Sequence(4, SequenceChange::Draw(3))),
+        widening(),
+        MetaCommand::Object(ObjectCommand::Comment(
+            Commented::Id(0),
+            CommentPart::Whole,
+            "x".into(),
+        )),
+    ]
 }
 
 /// Returns a command that creates a policy with clauses.
@@ -255,6 +326,11 @@ fn erasure() -> MetaCommand {
     MetaCommand::Inherit(Box::new(Inheritance::Delete { heirs: heirs.into(), alter: None }))
 }
 
+fn widening() -> MetaCommand {
+    let MetaCommand::AlterStream(alter) = alter() else { unreachable!("it alters a stream") };
+    MetaCommand::Object(ObjectCommand::Widen { alter: Box::new(alter), views: [ViewId(1)].into() })
+}
+
 /// Returns a `DELETE` that a dataflow follows in its state.
 fn dataflow_erasure() -> MetaCommand {
     let MetaCommand::AlterStream(alter) = alter() else { unreachable!("it alters a stream") };
@@ -326,6 +402,7 @@ fn commands() -> Vec<Command> {
         append(vec![part(Some(stamp(1)), 0)], b""),
         Command::Retain { start: Offset(1) },
         Command::Hold { serial: 3 },
+        Command::Split { routing: Routing(2), now: Time(5) },
         Command::Clock { now: Time(9) },
         Command::Exempt(Exempt { end: Offset(2), newest_event: Time(7) }),
         Command::Transact(transaction_entry()),
@@ -349,7 +426,14 @@ fn meta() -> Meta {
 fn transaction_entry() -> Entry {
     let prepare = |keys: Vec<u64>| {
         let participants = vec![GroupId(1), GroupId(2)];
-        Step::Prepare(Write { participants, keys, event_count: 1, payload: "row".into() })
+        Step::Prepare(Write {
+            participants,
+            routing: Routing::default(),
+            keys,
+            stamp: None,
+            event_count: 1,
+            payload: "row".into(),
+        })
     };
     let steps = [
         (5, Step::BeginLoad),

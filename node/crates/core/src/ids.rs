@@ -66,6 +66,24 @@ impl ProducerId {
     /// The first of those ids that stands for a Kafka producer. No node id reaches it.
     const FIRST_OF_KAFKA: u64 = 3 << 62;
 
+    /// The first of the ids under which a named producer mirrors a topic. No node id reaches it.
+    const FIRST_OF_MIRRORS: u64 = 5 << 61;
+
+    /// Returns the id under which this named producer chooses the offsets of its events.
+    #[must_use]
+    pub fn as_mirror(self) -> ProducerId {
+        ProducerId(ProducerId::FIRST_OF_MIRRORS | self.0)
+    }
+
+    /// Returns the named producer, if this id is one of [`ProducerId::as_mirror`].
+    #[must_use]
+    pub fn of_mirror(self) -> Option<ProducerId> {
+        self.0
+            .checked_sub(ProducerId::FIRST_OF_MIRRORS)
+            .filter(|_| !self.is_kafka())
+            .map(ProducerId)
+    }
+
     /// Returns the id of the Kafka producer whose identity has this hash.
     #[must_use]
     pub fn of_kafka(hash: u64) -> ProducerId {

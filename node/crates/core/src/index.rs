@@ -1,4 +1,4 @@
-//! Indexes of tables and views, and their encoding.
+//! Indexes of streams, tables and views, and their encoding.
 //!
 //! Layout, in the notation of [`crate::codec`]:
 //!
@@ -11,7 +11,8 @@ use crate::codec::{Malformed, Reader, Writer};
 /// The maximum number of indexes of one table or view. Each holds a copy of all rows.
 pub const INDEXES_MAX: usize = 16;
 
-/// A further order in which the rows of a table or view are stored.
+/// A further order in which the rows of a table or view are stored. For a stream, it names
+/// columns that get Bloom filters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IndexDefinition {
     /// The name, which is unique in the schema of the table or view.

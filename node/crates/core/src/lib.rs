@@ -28,23 +28,32 @@
 pub mod change_log;
 pub mod cluster_clock;
 pub mod codec;
+pub mod comment;
 pub mod consumer_group;
 pub mod foreign;
 #[cfg(test)]
 mod fuzz;
+pub mod growth;
 pub mod ids;
 pub mod index;
 pub mod invariant;
 pub mod lineage;
 pub mod meta;
+pub mod names;
 pub mod partition;
+mod producer_sequence;
 pub mod replica;
 pub mod routing;
 pub mod schema;
+pub mod slice;
 pub mod stream;
 pub mod syncs;
 pub mod time;
 pub mod timeline;
+pub mod topic_settings;
 pub mod transaction;
 mod transaction_id;
+pub mod transactional_producer;
 pub mod view;
+
+pub use schema::sequence;

@@ -161,3 +161,23 @@ pub fn partition_of_hash(hash: u64, partition_count: u32) -> PartitionNumber {
 pub fn hash(key: &[u8]) -> u64 {
     xxh64(key, SEED)
 }
+
+/// Returns the hash by which Kafka's Java producer places a key: the low 31 bits of `MurmurHash2`.
+#[must_use]
+pub fn murmur2(key: &[u8]) -> u64 {
+    const KAFKA_SEED: u32 = 0x9747_b28c;
+    let scale = |value: u32| value.wrapping_mul(0x5bd1_e995);
+    let fold = |value: u32, bits: u32| value ^ (value >> bits);
+
+    let (words, rest) = key.as_chunks::<4>();
+    let mut state = KAFKA_SEED ^ key.len() as u32;
+    for word in words {
+        state = scale(state) ^ scale(fold(scale(u32::from_le_bytes(*word)), 24));
+    }
+    if !rest.is_empty() {
+        let mut word = [0; 4];
+        word[..rest.len()].copy_from_slice(rest);
+        state = scale(state ^ u32::from_le_bytes(word));
+    }
+    u64::from(fold(scale(fold(state, 13)), 15) & 0x7fff_ffff)
+}

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::ids::{GroupId, Offset, PartitionNumber, StreamId, ViewId};
+use crate::names::{derived_name, split_table_name};
 use crate::schema::StreamSchema;
 use crate::time::Time;
 
@@ -88,6 +89,23 @@ impl StreamDefinition {
         StreamDefinition { schema, partition_by, event_time, ..self.clone() }
     }
 
+    /// Returns the name of a table's primary key.
+    #[must_use]
+    pub fn key_name(&self) -> String {
+        let derived = || derived_name(split_table_name(&self.name).1, &[], "pkey", &|_| false);
+        self.schema.declarations().key_name.clone().unwrap_or_else(derived)
+    }
+
+    /// Returns true if every write must be a transaction. A unique value needs a lock, and a drawn
+    /// key would send the retry of a batch to other partitions.
+    #[must_use]
+    pub fn needs_transactions(&self) -> bool {
+        let is_drawn = |key: &usize| self.schema.columns()[*key].draws();
+        self.schema.is_table()
+            && (self.schema.uniques().next().is_some()
+                || 1 < self.partitions && self.partition_by.iter().any(is_drawn))
+    }
+
     /// Returns the stored name of the event time column.
     #[must_use]
     pub fn stored_event_time(&self) -> Option<&str> {
@@ -109,6 +127,12 @@ pub struct Stream {
 }
 
 impl Stream {
+    /// Returns true if a frontier has more partitions, and so may be of a later version.
+    #[must_use]
+    pub fn lacks_partition_of(&self, frontier: &Frontier) -> bool {
+        frontier.0.last_key_value().is_some_and(|(last, _)| self.definition.partitions <= last.0)
+    }
+
     /// Returns each partition's number and Raft group.
     pub fn partitions(&self) -> impl Iterator<Item = (PartitionNumber, GroupId)> + '_ {
         (0..).map(PartitionNumber).zip(self.groups.iter().copied())
@@ -120,6 +144,13 @@ impl Stream {
 pub struct Frontier(pub BTreeMap<PartitionNumber, Offset>);
 
 impl Frontier {
+    /// Adds those of the partitions that it omits, at offset 0.
+    pub fn include(&mut self, partitions: impl IntoIterator<Item = PartitionNumber>) {
+        for partition in partitions {
+            self.0.entry(partition).or_default();
+        }
+    }
+
     /// Advances each partition's offset to the greater of the two.
     pub fn merge(&mut self, other: &Frontier) {
         for (&partition, &offset) in &other.0 {

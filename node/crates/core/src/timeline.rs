@@ -17,6 +17,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use crate::growth::Routing;
 use crate::ids::Offset;
 use crate::partition::{Outcome, Partition, Release};
 use crate::replica::{EntryKind, LogEntry, Machine};
@@ -39,6 +40,8 @@ pub struct Boundary {
     pub complete: Time,
     /// The [`Participant::heard_deletion`] of the replica, at this point or later.
     pub heard_deletion: u64,
+    /// The [`Partition::routing`] of the replica, at this point or later.
+    pub routing: Routing,
 }
 
 /// Returns the time up to which a cut that includes these boundaries must have all releases.
@@ -68,6 +71,7 @@ pub struct Timeline {
     /// Every future release that has other participants is later than this time.
     complete: Time,
     heard_deletion: u64,
+    routing: Routing,
     holds: BTreeMap<u64, Hold>,
     /// The result of [`Timeline::preview`], until the replica has reached its end.
     preview: Option<Box<Timeline>>,
@@ -151,6 +155,11 @@ impl Timeline {
         self.heard_deletion = self.heard_deletion.max(serial);
     }
 
+    /// Records the routing of the partition, before readers can see an event that has it.
+    pub fn hear_routing(&mut self, routing: Routing) {
+        self.routing = routing;
+    }
+
     /// Records a plain append.
     pub fn append(&mut self, end: Offset) {
         self.end = end;
@@ -199,6 +208,7 @@ impl Timeline {
             shared: last.shared,
             complete,
             heard_deletion: self.heard_deletion,
+            routing: self.routing,
         };
         (offset <= self.end).then_some(boundary)
     }

@@ -45,6 +45,9 @@ pub struct ViewOptions {
     pub emit_final_after: Option<Duration>,
     /// The policy for an event that cannot be folded.
     pub on_error: OnError,
+    /// The generation to whose rows a replacement only adds columns. Only a command has it: the
+    /// catalog turns it into an [alias](View::alias).
+    pub extends: Option<ViewId>,
     /// True if the whole query is maintained as a dataflow, instead of a fold.
     pub dataflow: bool,
     /// True if the dataflow reads the changes of the views below it, as long as they
@@ -54,6 +57,8 @@ pub struct ViewOptions {
     pub indexes: Vec<IndexDefinition>,
     /// The division of a dataflow among the nodes. Without it, each copy is whole.
     pub sharding: Option<Sharding>,
+    /// How its shards exchange rows. Those from before cluster version 11 exchange none.
+    pub stages: Option<StageOptions>,
     /// The time by which the horizon of a dataflow trails its watermark. Older events expire.
     pub final_after: Option<Duration>,
     /// The silence after which the watermark of a partition follows the clock. It may be
@@ -122,6 +127,18 @@ impl ViewOptions {
         self.change_log.filter(|log| !log.is_implicit())
     }
 
+    /// Returns true if the view has shards that exchange rows.
+    #[must_use]
+    pub fn has_stages(&self) -> bool {
+        self.stages.is_some()
+    }
+
+    /// Returns true if the view has the shards of cluster version 10, which each read all events.
+    #[must_use]
+    pub fn has_filtered_shards(&self) -> bool {
+        self.sharding.is_some() && !self.has_stages()
+    }
+
     /// Returns true if the view must store its rows, even if it could compute them from groups.
     #[must_use]
     pub fn needs_rows(&self) -> bool {
@@ -136,6 +153,13 @@ impl ViewOptions {
     }
 }
 
+/// What decides the stages of a view besides its query. It is fixed for a generation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StageOptions {
+    /// The small tables, whose rows every shard of a join gets.
+    pub broadcast: Vec<StreamId>,
+}
+
 /// The division of a dataflow's state into shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sharding {
@@ -148,6 +172,9 @@ pub struct Sharding {
 impl Sharding {
     /// The most shards of one view.
     pub const SHARDS_MAX: u32 = 64;
+
+    /// The replicas of a view whose statement names none.
+    pub const DEFAULT_REPLICAS: u32 = 2;
 
     /// Returns the nodes that maintain a shard before cluster version 11, best first.
     ///
@@ -234,7 +261,8 @@ pub struct View {
     pub lineage: Option<Arc<Lineage>>,
     /// The plan that a dataflow runs for as long as it fits the view's inputs.
     pub plan: Option<StoredPlan>,
-    /// The earlier generation that the plans of its readers name, if a `DELETE` has renewed that.
+    /// The earlier generation that the plans of its readers name, if this one has renewed or
+    /// extended that.
     pub alias: Option<ViewId>,
 }
 
@@ -252,6 +280,22 @@ impl View {
     #[must_use]
     pub fn id_in_plans(&self) -> ViewId {
         self.alias.unwrap_or(self.id)
+    }
+
+    /// Returns true if this generation has stages, and takes its state from the one before.
+    #[must_use]
+    pub fn inherits_into_shards(&self) -> bool {
+        self.definition.options.has_stages() && self.lineage.is_some()
+    }
+
+    /// Lets this generation take the place of `former` in the plans that contain that.
+    pub fn stand_in_for(&mut self, former: &View) {
+        self.alias = Some(former.id_in_plans());
+
+        // Those plans count the silence of an empty partition from this time.
+        if self.definition.options.idle_after.is_some() {
+            self.created_at = former.created_at;
+        }
     }
 
     /// Returns the number of the plan that may be stored next.
@@ -341,6 +385,12 @@ impl ViewId {
     #[must_use]
     pub fn of_table(table: StreamId) -> ViewId {
         ViewId(1 << 62 | table.0)
+    }
+
+    /// Returns true for a result of [`ViewId::of_table`].
+    #[must_use]
+    pub fn is_table(self) -> bool {
+        self.0 >> 62 == 1
     }
 }
 

@@ -46,7 +46,9 @@ impl Stepper<'_> {
     /// Fails if this node knows that the table has other columns than the plan. Call it after
     /// pinning, so that only a catalog which lags can make a step lose values.
     pub(crate) fn check_columns(&self) -> Result<(), SqlError> {
-        if self.plan.is_table && self.host.plan_of(self.view)?.fingerprint != self.plan.fingerprint
+        if self.plan.is_table
+            && self.host.plan_of(self.view)?.of_shard(self.plan.shard)?.fingerprint
+                != self.plan.fingerprint
         {
             return Err(changed(self.view));
         }

@@ -89,6 +89,9 @@ impl Stepper<'_> {
         mut state: WriteGuard,
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
+        if !self.plan.knows_splits(pins) {
+            return Box::pin(self.advance_grown(state, pins)).await;
+        }
         let own = self.plan.streams.iter().map(|stream| (stream.id, pins[&stream.id].clone()));
         let (pins, indirect): (Pins, Pins) =
             own.partition(|(id, _)| self.plan.scans_events_of(*id));
@@ -355,7 +358,8 @@ impl Stepper<'_> {
             let batch = concat_batches(&node.schema, &batches?)?;
             let stream = &self.plan.streams[scan.stream];
             events.push(if stream.definition.schema.is_table() {
-                with_commit_times(&ranges.loads, stream.id, ranges.select(&batch, progress)?)?
+                let applied = self.plan.within_slice(ranges.select(&batch, progress)?)?;
+                with_commit_times(&ranges.loads, stream.id, applied)?
             } else {
                 batch
             });

@@ -43,6 +43,10 @@ impl Stepper<'_> {
         let mut lenders = Vec::new();
         for to in Vec::from_iter(self.plan.table_nodes()) {
             let Some(unread) = unread_by(&to, &state, pins) else { continue };
+            if !state.is_fork() && !self.host.holds_table(&to.table) {
+                state = self.store_again(state, &to, pins).await?;
+                continue;
+            }
             if unread.iter().all(|pin| pin.end <= pin.start) {
                 continue;
             }
@@ -79,7 +83,11 @@ impl Stepper<'_> {
     ) -> Result<Option<Lender>, SqlError> {
         let view = View::of_table(&to.table);
         let plan = self.host.plan_of(&view)?;
-        if plan.streams[0].definition.schema.version() != to.table.definition.schema.version() {
+        let present = &plan.streams[0].definition.schema;
+        let planned = &to.table.definition.schema;
+        if present.columns() != planned.columns()
+            || present.stored_columns() != planned.stored_columns()
+        {
             return Err(changed(self.view));
         }
         let copy = self.dataflows.copy(view.id, 0);
@@ -169,6 +177,10 @@ impl Stepper<'_> {
         for TableNode { node, table, .. } in Vec::from_iter(self.plan.table_nodes()) {
             let progress = state.progress.as_ref().ok_or_else(|| changed(self.view))?;
             if progress.diverged.contains_key(&table.id) {
+                continue;
+            }
+            if !self.host.holds_table(&table) {
+                state.status().tables.remove(&node);
                 continue;
             }
             state.status().tables.insert(node, table.id);

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::{Clock, Time};
 use alluvium_sql::error::SqlError;
@@ -25,6 +26,7 @@ use super::plan::DataflowPlan;
 use super::ranges::Pins;
 use super::rates::{Rates, Timer};
 use super::request::Frontiers;
+use super::round_status::RoundStatus;
 use super::snapshot::{Offer, Snapshot};
 pub use super::store::StateStore;
 
@@ -48,7 +50,7 @@ pub trait StateStores: Send + Sync + Debug {
 pub struct Dataflows {
     stores: Arc<dyn StateStores>,
     /// By view and shard.
-    copies: Mutex<BTreeMap<(ViewId, u32), Arc<DataflowCopy>>>,
+    pub(crate) copies: Mutex<BTreeMap<(ViewId, u32), Arc<DataflowCopy>>>,
     /// The shards that are stopped, by the numbers of their leases.
     pub(crate) leases: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<Option<LeasedCopy>>>>>,
     /// The tasks that merge the changes of shards for subscribers.
@@ -106,7 +108,10 @@ pub struct DataflowCopy {
     pub(crate) catching_up: Arc<()>,
     /// Has a receiver for each statement that asks others to let it advance the copy first.
     pub(crate) precedence: watch::Sender<()>,
-    stop: Arc<AtomicBool>,
+    pub(crate) rounds: RoundStatus,
+    /// Held from before a removal stops the copy until a new copy can take its place.
+    pub(crate) removal: tokio::sync::Mutex<()>,
+    pub(crate) stop: Arc<AtomicBool>,
 }
 
 /// The position of a copy and the means to change it.
@@ -161,6 +166,8 @@ pub struct CopyStatus {
     pub rates: Rates,
     /// The time for which upkeep has been trying to catch up. [`Dataflows::statuses`] sets it.
     pub behind_for: Duration,
+    /// The part of a table that it has, unless that is all. [`Dataflows::statuses`] sets it.
+    pub slice: Option<Slice>,
 }
 
 impl Dataflows {
@@ -266,6 +273,8 @@ impl Dataflows {
                 read_at: Mutex::default(),
                 catching_up: Arc::default(),
                 precedence: watch::Sender::default(),
+                rounds: RoundStatus::default(),
+                removal: tokio::sync::Mutex::default(),
                 stop,
             })
         };
@@ -278,11 +287,7 @@ impl Dataflows {
         copy: &DataflowCopy,
         snapshot: Arc<dyn StateStore>,
     ) -> OwnedRwLockWriteGuard<State> {
-        let store = Arc::new(Fork::new(snapshot, Arc::clone(&self.fork_budget)));
-        let mut state =
-            State::new(store, Arc::default(), Arc::clone(&copy.stop)).write_owned().await;
-        state.is_fork = true;
-        state
+        copy.detached(Arc::new(Fork::new(snapshot, Arc::clone(&self.fork_budget)))).await
     }
 
     /// Has the node maintain a companion, for as long as that is requested or read.
@@ -361,7 +366,9 @@ impl Dataflows {
         copy.map_or_else(|| self.stores.open(view, shard, false), |copy| Arc::clone(&copy.store))
     }
 
-    fn existing_shard(&self, view: ViewId, shard: u32) -> Option<Arc<DataflowCopy>> {
+    /// Returns the copy of a shard or slice, if it has been used.
+    #[must_use]
+    pub fn existing_shard(&self, view: ViewId, shard: u32) -> Option<Arc<DataflowCopy>> {
         self.copies.lock().get(&(view, shard)).cloned()
     }
 
@@ -384,7 +391,14 @@ impl Dataflows {
         let copies = self.copies_of(view).into_iter();
         let statuses = copies.map(|(shard, copy)| {
             let behind_for = self.behind_for(&copy);
-            (shard, CopyStatus { behind_for, ..copy.status.lock().clone() })
+            (
+                shard,
+                CopyStatus {
+                    behind_for,
+                    slice: Slice::of_copy(view, shard),
+                    ..copy.status.lock().clone()
+                },
+            )
         });
         statuses.collect()
     }
@@ -454,21 +468,6 @@ impl Dataflows {
         self.copies.lock().keys().copied().collect()
     }
 
-    /// Ends the steps of a copy that this node no longer needs, and deletes its state.
-    ///
-    /// # Errors
-    /// Fails if the state cannot be deleted. The call can be retried.
-    pub async fn remove(&self, view: ViewId, shard: u32) -> Result<(), SqlError> {
-        let copy = self.copy(view, shard);
-        copy.stop.store(true, Ordering::Relaxed);
-        for state in [&copy.state, &copy.scratch] {
-            let mut state = Arc::clone(state).write_owned().await;
-            blocking(move || state.clear()).await??;
-        }
-        self.copies.lock().remove(&(view, shard));
-        Ok(())
-    }
-
     /// Ends the steps of all copies for good, before the node stops.
     pub fn stop(&self) {
         self.steps.close();
@@ -477,6 +476,17 @@ impl Dataflows {
 }
 
 impl DataflowCopy {
+    /// Returns a fork with this store, which stops with the copy.
+    pub(crate) async fn detached(
+        &self,
+        store: Arc<dyn StateStore>,
+    ) -> OwnedRwLockWriteGuard<State> {
+        let mut state =
+            State::new(store, Arc::default(), Arc::clone(&self.stop)).write_owned().await;
+        state.is_fork = true;
+        state
+    }
+
     /// Reads the row of one key from the copy of a table, without locking it. The row includes the
     /// events before the returned frontier, and perhaps those of concurrent steps.
     ///

@@ -20,6 +20,7 @@ use crate::layers::Locked;
 use crate::maintainer::{Maintainer, changed, frontiers};
 use crate::plan::{DataflowPlan, Upstream};
 use crate::ranges::Pins;
+use crate::removal::InUse;
 use crate::request::{Frontiers, includes, merge};
 use crate::snapshot::{Bookmark, Snapshot};
 
@@ -83,8 +84,20 @@ impl Maintainer<'_> {
     }
 
     /// Returns the view at exactly `pins` and `time`, or `None` if the statement has been
-    /// overtaken.
+    /// overtaken or the copy has been removed.
     pub async fn read_at(
+        &self,
+        bookmark: Bookmark,
+        pins: &Pins,
+        time: Option<Time>,
+    ) -> Result<Option<Snapshot>, SqlError> {
+        let (own, _) = &bookmark.copies[0];
+        let in_use = InUse::new(self.host.copies()?, own.view.id, &own.plan);
+        let outcome = self.advance_to_cut(bookmark, pins, time).await;
+        if outcome.is_err() && in_use.was_removed().await { Ok(None) } else { outcome }
+    }
+
+    async fn advance_to_cut(
         &self,
         mut bookmark: Bookmark,
         pins: &Pins,

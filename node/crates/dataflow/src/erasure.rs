@@ -127,7 +127,7 @@ impl Stepper<'_> {
         })
     }
 
-    async fn apply_erasure(
+    pub(crate) async fn apply_erasure(
         &self,
         mut state: WriteGuard,
         erasure: &Erasure,

@@ -1,5 +1,4 @@
-//! Derives the copy of a generation from this node's copy of its predecessor (ADR 0024). The holder
-//! of a shard may first have to import that copy.
+//! Derives the copy of a generation from this node's copy of its predecessor (ADR 0024).
 //!
 //! 1. The predecessor advances over all acknowledged events, and a snapshot of it is taken.
 //! 2. A [`Succession`] copies the kept state from that, and replays its rows.
@@ -35,10 +34,10 @@ use crate::transfer::Import;
 const STEP_ENTRIES_MAX: u64 = 1_024;
 
 /// The predecessor, as of one frontier.
-struct Former {
-    plan: Arc<DataflowPlan>,
-    store: Arc<dyn StateStore>,
-    progress: Progress,
+pub(crate) struct Former {
+    pub plan: Arc<DataflowPlan>,
+    pub store: Arc<dyn StateStore>,
+    pub progress: Progress,
 }
 
 impl Stepper<'_> {
@@ -60,11 +59,7 @@ impl Stepper<'_> {
         self.derive(state, predecessor).boxed()
     }
 
-    async fn derive(
-        &self,
-        mut state: WriteGuard,
-        predecessor: &View,
-    ) -> Result<WriteGuard, SqlError> {
+    async fn derive(&self, state: WriteGuard, predecessor: &View) -> Result<WriteGuard, SqlError> {
         let heritage = self.plan.heritage.as_ref().ok_or_else(|| changed(self.view))?;
         let (former, pins) = self.read_predecessor(predecessor).boxed().await?;
         let former = Arc::new(former);
@@ -79,6 +74,18 @@ impl Stepper<'_> {
             let reason = format!("no other node has supplied its state{refusals}; try again");
             return Err(SqlError::unavailable(reason));
         }
+        self.derive_from(state, &former, &pins, variant).await
+    }
+
+    /// Replaces the state with one that is derived from `former`, and can advance to `pins`.
+    pub(crate) async fn derive_from(
+        &self,
+        mut state: WriteGuard,
+        former: &Arc<Former>,
+        pins: &Pins,
+        variant: u64,
+    ) -> Result<WriteGuard, SqlError> {
+        let heritage = self.plan.heritage.as_ref().ok_or_else(|| changed(self.view))?;
         state = blocking(move || state.discard().map(|()| state)).await??;
 
         // Find the quarantined rows of the operators that go. The new ones count theirs again.
@@ -87,7 +94,7 @@ impl Stepper<'_> {
         if let Some(trial) =
             Succession::trial(graph, former_graph, &heritage.kept, &former.progress)
         {
-            (state, _) = self.succeed(state, &former, &former.plan, trial).await?;
+            (state, _) = self.succeed(state, former, &former.plan, trial).await?;
             let take_reasons = move || {
                 let reasons = quarantine(&*state.store, usize::MAX);
                 state.clear()?;
@@ -100,7 +107,7 @@ impl Stepper<'_> {
         let mut succession =
             Succession::new(graph, former_graph, &heritage.kept, &former.progress, dropped);
         succession.progress.time = self.time.map(|now| former.progress.time.unwrap_or(now));
-        let (mut state, mut progress) = self.succeed(state, &former, self.plan, succession).await?;
+        let (mut state, mut progress) = self.succeed(state, former, self.plan, succession).await?;
 
         // Go back to the first events of the new sources. Those of a table begin at its snapshot.
         for scan in &self.plan.scans[heritage.scans..] {
@@ -125,7 +132,7 @@ impl Stepper<'_> {
 
     /// Advances the predecessor over all acknowledged events. Returns its snapshot, and pins of the
     /// inputs of both generations.
-    async fn read_predecessor(&self, view: &View) -> Result<(Former, Pins), SqlError> {
+    pub(crate) async fn read_predecessor(&self, view: &View) -> Result<(Former, Pins), SqlError> {
         let maintainer = Maintainer { host: self.host, time: None, closed: None };
         let plan = self.host.plan_of(view)?.of_shard(self.plan.shard)?;
         let acknowledged = self.host.pin_inputs(&plan, &Freshness::Linearizable).await?;

@@ -36,7 +36,7 @@ impl Stepper<'_> {
         };
         let history = holds.history(self.view.id).cloned();
         let mut streams = self.plan.scans.iter().map(|scan| &self.plan.streams[scan.stream]);
-        let expires = streams.any(|stream| stream.definition.retention.is_some());
+        let expires = streams.any(|stream| stream.definition.expires());
         if history.is_none() && expires {
             return Err(changed(self.view));
         }
@@ -84,7 +84,9 @@ impl Stepper<'_> {
         let plan = Arc::clone(self.plan);
         state = blocking(move || state.open_if_usable(&plan).map(|()| state)).await??;
         let obstacle = match state.progress.take() {
-            Some(progress) => self.obstacle(&progress, &pins),
+            Some(progress) => {
+                self.obstacle(&progress, &pins).or_else(|| self.missed_compaction(&progress, &pins))
+            }
             None => Some("is missing, damaged, or of a release that plans the view otherwise"),
         };
         let Some(obstacle) = obstacle else { return self.open(state).await };
@@ -95,6 +97,14 @@ impl Stepper<'_> {
         let origins = self.origins(&pins).await?;
         let is_whole = self.host.holds().is_none_or(|holds| holds.lost(self.view.id).is_none());
         if is_whole && has_events_from(&pins, &origins) {
+            // The other copies include records that compaction has removed since.
+            if self.missed_compaction(&Progress::default(), &pins).is_some() {
+                let import;
+                (state, import) = self.import(state, &pins).await?;
+                if !matches!(import, Import::Refused(_)) {
+                    return self.open(state).await;
+                }
+            }
             state = blocking(move || state.discard().map(|()| state)).await??;
             return self.open(state).await;
         }
@@ -125,12 +135,14 @@ impl Stepper<'_> {
         mut state: WriteGuard,
         pins: &Pins,
     ) -> Result<WriteGuard, SqlError> {
+        let is_built = state.status().is_built;
         let Some(progress) = &mut state.progress else { return Err(changed(self.view)) };
         if progress.usage.is_empty() {
             let origins = self.origins(pins).await?;
             progress.frontiers.extend(origins);
         }
-        let Some(obstacle) = self.obstacle(progress, pins) else { return Ok(state) };
+        let missed = self.missed_compaction(progress, pins).filter(|_| is_built);
+        let Some(obstacle) = self.obstacle(progress, pins).or(missed) else { return Ok(state) };
         state.close();
         state.status().is_built = false;
         Err(SqlError::unavailable(format!("its state on this node {obstacle}; try again")))
@@ -152,9 +164,19 @@ impl Stepper<'_> {
         is_behind.then_some("needs events that have been deleted")
     }
 
+    /// Returns a reason if a topic was compacted without waiting for a copy with this progress.
+    fn missed_compaction(&self, progress: &Progress, pins: &Pins) -> Option<&'static str> {
+        let holds = self.host.holds()?;
+        let has_missed = starts(pins).any(|(stream, partition, _)| {
+            let cleanup = holds.cleanup(stream, partition);
+            cleanup.follows(self.view.id) && progress.next(stream, partition) < cleanup.point.end
+        });
+        has_missed.then_some("needs records that have been compacted")
+    }
+
     /// Returns the view's first events in the streams of `pins`, once their owners have confirmed
     /// them.
-    async fn origins(&self, pins: &Pins) -> Result<Positions, SqlError> {
+    pub(crate) async fn origins(&self, pins: &Pins) -> Result<Positions, SqlError> {
         for _ in 0..ORIGINS_CHECKS_MAX {
             let history = self.history()?.ok_or_else(|| changed(self.view))?;
             if let Some(origins) = confirmed_origins(&history, pins) {

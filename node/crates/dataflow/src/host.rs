@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{NodeId, Offset, PartitionNumber};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::holds::Holds;
-use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::meta::rounds::{RoundChange, Runs};
+use alluvium_core::stream::{Frontier, Stream, StreamCatalog};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog};
 use alluvium_sql::error::SqlError;
@@ -13,6 +14,7 @@ use arrow::array::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::stream::BoxStream;
+use tokio::sync::watch;
 
 use crate::copies::Dataflows;
 use crate::pins::{FragmentOutput, Freshness, PartitionPin};
@@ -34,6 +36,9 @@ pub trait DataflowHost: Send + Sync {
     /// Returns this node's copies.
     fn copies(&self) -> Result<Arc<Dataflows>, SqlError>;
 
+    /// Returns the host for a task that outlasts its caller.
+    fn shared(&self) -> Arc<dyn ShardHost>;
+
     /// Returns the cluster version that this node knows of.
     fn cluster_version(&self) -> u32;
 
@@ -48,6 +53,12 @@ pub trait DataflowHost: Send + Sync {
 
     /// Returns the function with which the keys of erasures are hashed.
     fn hash_key(&self) -> HashKey;
+
+    /// Returns the number of slices of a table, or `None` if every node keeps it whole.
+    fn slice_count(&self, table: StreamId) -> Option<u32>;
+
+    /// Returns true if this node keeps all rows of a table in one copy.
+    fn holds_table(&self, table: &Stream) -> bool;
 
     /// Returns the other nodes that are alive.
     fn live_peers(&self) -> Vec<NodeId>;
@@ -99,6 +110,19 @@ pub trait DataflowHost: Send + Sync {
 pub trait ShardHost: DataflowHost {
     /// Returns the nodes that maintain a shard of a view, best first. `None` is this node.
     fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>>;
+
+    /// Follows the rounds in this node's catalog.
+    fn runs(&self) -> watch::Receiver<Arc<Runs>>;
+
+    /// Proposes a change of the rounds, and returns once this node has applied it.
+    async fn change_rounds(&self, change: RoundChange) -> Result<(), SqlError>;
+
+    /// Pins one stream at exactly this frontier, which need not be part of a cut.
+    async fn pin_at(
+        &self,
+        stream: &Arc<Stream>,
+        frontier: &Frontier,
+    ) -> Result<Vec<PartitionPin>, SqlError>;
 }
 
 /// The statement is retried once after this error.

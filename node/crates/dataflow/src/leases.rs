@@ -45,6 +45,7 @@ impl Maintainer<'_> {
         match request {
             ShardRequest::Reach(id, floor) => self.reach_shard(id, floor).boxed(),
             ShardRequest::Snapshot(request) => self.serve_snapshot(request),
+            ShardRequest::Round(wanted, request) => self.serve_round(wanted, request).boxed(),
             ShardRequest::Hold(id, floor) => self.hold_shard(id, floor).boxed(),
             ShardRequest::Advance(lease, frontiers) => self.advance_shard(lease, frontiers).boxed(),
             ShardRequest::Scan(lease, ranges) => self.scan_shard(lease, ranges).boxed(),

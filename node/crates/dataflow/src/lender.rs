@@ -49,7 +49,8 @@ impl DataflowPlan {
 /// Returns true if a table with this progress has the rows that the events of `pins` replace.
 pub(crate) fn has_replaced(table: &Progress, pins: &[PartitionPin]) -> bool {
     let Some(Frontier(from)) = &table.links.replaced_from else { return false };
-    let is_kept = |pin: &PartitionPin| from.get(&pin.partition).is_some_and(|it| *it <= pin.start);
+    // A partition that is omitted was added since, and has all its replaced rows.
+    let is_kept = |pin: &PartitionPin| from.get(&pin.partition).is_none_or(|it| *it <= pin.start);
     pins.iter().all(|pin| pin.end <= pin.start || is_kept(pin))
 }
 

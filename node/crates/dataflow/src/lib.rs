@@ -10,7 +10,7 @@
 //!
 //! # Reading order
 //!
-//! 1. [`plan`] and [`pins`]: the inputs. [`copies`] holds this node's copies.
+//! 1. [`plan`] and [`pins`]: the inputs. [`copies`] holds this node's copies until their `removal`.
 //! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
 //!    events that [`ranges`] chooses, and `state` writes the steps. [`step_size`] keeps them
 //!    within their memory, and [`permits`] admits them. `added_columns` keeps the state of a table
@@ -31,6 +31,10 @@
 //!    (with `input_reads`) passes their changes up. `seeding` starts a copy from a fold,
 //!    `borrowing` (with `lender`) spares a view the rows of its tables, and `trimming` deletes what
 //!    all readers have had. [`recovery`] gives a view the rows that its table has lost.
+//! 8. `slices` reads a table whose rows are divided among nodes, and `growth` lets a copy follow a
+//!    stream that gains partitions.
+//! 9. The shards of a view exchange rows in [`staged`], by a [`round_request`] that waits on a
+//!    `round_status`. Only those from before cluster version 11 use `leases` and [`relay`].
 //!
 //! # Invariants
 //!
@@ -53,6 +57,7 @@ mod erasure;
 mod erasure_turn;
 pub mod feed;
 pub mod fork;
+mod growth;
 pub mod heir;
 mod history;
 pub mod host;
@@ -76,13 +81,18 @@ pub mod recovery;
 pub mod relay;
 pub mod remote;
 mod remote_entries;
+mod removal;
 pub mod request;
+pub mod round_request;
+mod round_status;
 pub mod routing;
 pub mod rows;
 mod seeding;
 pub mod shards;
+pub mod slices;
 pub mod snapshot;
 pub mod snapshot_request;
+pub mod staged;
 mod state;
 pub mod step_size;
 mod store;

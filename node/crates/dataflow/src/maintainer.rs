@@ -1,12 +1,13 @@
 //! Brings this node's copies of dataflows to the frontier at which they are needed.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
-use alluvium_views::dataflow::{Closed, Progress};
+use alluvium_views::dataflow::{Closed, Progress, StepError};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::OwnedRwLockReadGuard;
@@ -20,6 +21,7 @@ use crate::pins::Freshness;
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
 pub use crate::ranges::ends;
+use crate::removal::InUse;
 use crate::request::{Frontiers, includes, merge};
 use crate::routing::Key;
 use crate::snapshot::Snapshot;
@@ -48,6 +50,9 @@ impl Maintainer<'_> {
     /// slice of any work on its indexes.
     pub async fn maintain(&self, view: &View, shard: u32) -> Result<(), SqlError> {
         let plan = self.host.plan_of(view)?.of_shard(shard)?;
+        if plan.has_stages() {
+            return Box::pin(self.maintain_rounds(view, shard)).await;
+        }
         let attempt = async {
             // A cut may wait for an undecided transaction, so it is taken before the lock.
             let newest = self.pin_newest(view, &plan).await;
@@ -81,6 +86,9 @@ impl Maintainer<'_> {
         let freshness = Freshness::Linearizable;
         let pinned = tokio::time::timeout(CUT_WAIT_MAX, self.host.pin_inputs(&plan, &freshness));
         let pins = pinned.await.map_err(SqlError::unavailable)??;
+        if plan.has_stages() {
+            return Box::pin(self.reach_round(view, shard, &pins)).await;
+        }
         self.reach(view, &plan, &pins).await.map(drop)
     }
 
@@ -124,6 +132,10 @@ impl Maintainer<'_> {
         let is_open = state.progress_of(plan).is_some();
         if !is_open && !self.host.plan_of(view)?.of_shard(plan.shard)?.is_like(plan) {
             return Err(changed(view));
+        }
+        // The store of a removed copy may already belong to a new one.
+        if !is_open && state.stop.load(Ordering::Relaxed) {
+            return Err(SqlError::unavailable(StepError::Stopped));
         }
         let stepper = self.stepper(view, plan)?;
         let (mut state, mut progress) = match stepper.history()? {
@@ -179,8 +191,14 @@ impl Maintainer<'_> {
         pins: &Pins,
         key: Option<&Key>,
     ) -> Result<(Snapshot, Updates), SqlError> {
-        let locked = self.lock(view, plan).await?;
-        let mut state = self.advance_beyond(view, plan, locked, pins).await?;
+        let attempt = || {
+            let advanced = async move {
+                let locked = self.lock(view, plan).await?;
+                self.advance_beyond(view, plan, locked, pins).await
+            };
+            advanced.boxed()
+        };
+        let mut state = self.despite_removal(view, plan, &attempt).await?;
         Ok((state.snapshot(), state.feed.subscribe_to(key, &self.host.copies()?.backlog)))
     }
 
@@ -212,12 +230,31 @@ impl Maintainer<'_> {
             return Ok(state);
         }
         drop(state);
-        let (state, progress) = self.lock_in_turn(view, plan).await?;
-        if is_enough(&state) {
-            return Ok(state.downgrade());
-        }
-        // Taking all events that have arrived meanwhile spares the waiting readers their own steps.
-        Ok(self.advance_beyond(view, plan, (state, progress), pins).await?.downgrade())
+        let is_enough = &is_enough;
+        let attempt = || {
+            let advanced = async move {
+                let (state, progress) = self.lock_in_turn(view, plan).await?;
+                if is_enough(&state) {
+                    return Ok(state);
+                }
+                // Taking all events that have arrived spares the waiting readers their own steps.
+                self.advance_beyond(view, plan, (state, progress), pins).await
+            };
+            advanced.boxed()
+        };
+        Ok(self.despite_removal(view, plan, &attempt).await?.downgrade())
+    }
+
+    /// Advances a copy with `attempt`, and repeats that once if a removal interrupts it.
+    async fn despite_removal<'a>(
+        &self,
+        view: &View,
+        plan: &DataflowPlan,
+        attempt: &(dyn Fn() -> BoxFuture<'a, Result<WriteGuard, SqlError>> + Sync + 'a),
+    ) -> Result<WriteGuard, SqlError> {
+        let in_use = InUse::new(self.host.copies()?, view.id, plan);
+        let outcome = attempt().await;
+        if outcome.is_err() && in_use.was_removed().await { attempt().await } else { outcome }
     }
 
     /// Like [`Maintainer::reach`], for use within the advance of another copy.

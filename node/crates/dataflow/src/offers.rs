@@ -100,7 +100,10 @@ impl Maintainer<'_> {
     }
 
     /// Plans a copy by a catalog that is at least as new as that of the asking node.
-    async fn wanted(&self, wanted: Wanted) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
+    pub(crate) async fn wanted(
+        &self,
+        wanted: Wanted,
+    ) -> Result<(Arc<View>, Arc<DataflowPlan>), SqlError> {
         if let Ok((view, plan)) = self.planned(wanted.id)
             && catalog_sum(self.host, view.id, &plan) == wanted.catalog
         {
@@ -138,7 +141,7 @@ impl Maintainer<'_> {
     }
 
     /// Returns the grant of a new lease, followed by `rest`. The lease ends with the response.
-    fn grant(
+    pub(crate) fn grant(
         &self,
         offer: Offer,
         plan: &DataflowPlan,
@@ -177,7 +180,10 @@ impl Maintainer<'_> {
         Ok(response(Some(grant.encode())))
     }
 
-    fn offered(&self, lease: u64) -> Result<(Arc<DataflowPlan>, Arc<dyn StateStore>), SqlError> {
+    pub(crate) fn offered(
+        &self,
+        lease: u64,
+    ) -> Result<(Arc<DataflowPlan>, Arc<dyn StateStore>), SqlError> {
         match self.host.copies()?.offers.lock().get(&lease) {
             Some(Offer::Rows(plan, store)) => Ok((Arc::clone(plan), Arc::clone(store))),
             Some(Offer::Bookmark(_) | Offer::Advancing) | None => Err(expired()),
@@ -224,7 +230,7 @@ impl Maintainer<'_> {
     }
 }
 
-fn response(message: Option<Bytes>) -> FragmentOutput {
+pub(crate) fn response(message: Option<Bytes>) -> FragmentOutput {
     Box::pin(stream::iter(message.map(Ok)))
 }
 

@@ -32,6 +32,18 @@ pub struct PartitionPin {
     pub remote: Option<Arc<dyn RemotePartition>>,
 }
 
+impl PartitionPin {
+    /// Returns the end of a range from the start that has at most `events_max` events. The range
+    /// takes the whole rest of a segment that compaction has left with so few.
+    #[must_use]
+    pub fn end_of_step(&self, events_max: u64) -> Offset {
+        let index = self.segments.partition_point(|segment| segment.end <= self.start);
+        let small = self.segments.get(index).filter(|segment| segment.event_count() < events_max);
+        let end = Offset(self.start.0.saturating_add(events_max));
+        small.map_or(end, |segment| segment.end.max(end)).min(self.end).max(self.start)
+    }
+}
+
 /// A sealed Parquet file in the segment schema of some version of its stream, sorted by `_offset`.
 #[derive(Clone, Debug)]
 pub struct SegmentPin {
@@ -39,14 +51,24 @@ pub struct SegmentPin {
     pub path: PathBuf,
     /// The size of the file.
     pub file_bytes: u64,
-    /// The first offset. The file has one row for each offset in `[first, end)`.
+    /// The first offset. The file has at most one row for each offset in `[first, end)`.
     pub first: Offset,
     /// The offset after the last event.
     pub end: Offset,
+    /// The number of those offsets that have no row.
+    pub gap_count: u64,
     /// Exact statistics for each column of the file, computed when it was written.
     pub columns: Arc<Vec<ColumnStatistics>>,
     /// Opens the file, and keeps it from being unlinked.
     pub guard: Arc<dyn SegmentSource>,
+}
+
+impl SegmentPin {
+    /// Returns the number of rows in the file.
+    #[must_use]
+    pub fn event_count(&self) -> u64 {
+        self.end.since(self.first) - self.gap_count
+    }
 }
 
 /// Reads a range of an open segment. It returns the bytes that were written or the reason why it
@@ -92,7 +114,7 @@ pub struct ColumnStatistics {
 /// A batch of unsealed events.
 #[derive(Clone, Debug)]
 pub struct TailPin {
-    /// Offset of the first row.
+    /// An offset that no row precedes. Only in a mirror can the rows leave gaps.
     pub first: Offset,
     /// Rows in the scan schema.
     pub rows: RecordBatch,

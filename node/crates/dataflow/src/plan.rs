@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{PartitionNumber, StreamId};
 use alluvium_core::meta::holds::Positions;
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
@@ -41,14 +42,24 @@ pub struct DataflowPlan {
     pub narrower: BTreeMap<u64, usize>,
     /// True if the result is a table's own rows.
     pub is_table: bool,
+    /// The plans of the slices, if the result is a whole table.
+    pub slices: Option<Box<dyn SlicePlans>>,
     /// The shard that the graph computes. A view without shards has only shard 0.
     pub shard: u32,
     /// The plans of the other shards, if this is shard 0 of a view with shards.
     pub others: Option<Vec<Arc<DataflowPlan>>>,
+    /// The same operators without exchanges and indexes, if the graph has stages.
+    pub undivided: Option<Arc<DataflowPlan>>,
     /// What it has from the plan of the generation before it, if it has inherited state.
     pub heritage: Option<Heritage>,
     /// The views whose state it builds on.
     pub layers: Layers,
+}
+
+/// The plans of the slices of one table.
+pub trait SlicePlans: std::fmt::Debug + Send + Sync {
+    /// Returns the plan of a slice, unless the table has never had that.
+    fn get(&self, slice: Slice) -> Result<Arc<DataflowPlan>, SqlError>;
 }
 
 /// The views whose state a plan builds on.
@@ -218,8 +229,21 @@ impl DataflowPlan {
         self.others.as_ref().map(|others| 1 + others.len() as u32)
     }
 
+    /// Returns true if the shards of the view exchange rows.
+    pub fn has_stages(&self) -> bool {
+        self.graph.stages.is_some()
+    }
+
+    /// Returns the plan whose state is that of all shards together.
+    pub fn whole(self: &Arc<Self>) -> &Arc<DataflowPlan> {
+        self.undivided.as_ref().unwrap_or(self)
+    }
+
     /// Returns the plan of one shard of the view.
     pub fn of_shard(self: &Arc<Self>, shard: u32) -> Result<Arc<DataflowPlan>, SqlError> {
+        if let Some(slices) = self.slices.as_ref().filter(|_| shard != 0) {
+            return slices.get(Slice::of_shard(shard));
+        }
         let all = [self].into_iter().chain(self.others.iter().flatten());
         let found = all.into_iter().find(|plan| plan.shard == shard).cloned();
         found.ok_or_else(|| SqlError::internal("the view has no such shard"))

@@ -58,6 +58,24 @@ fn has_lost(progress: &Progress, stream: &Stream, pin: &PartitionPin) -> bool {
     next != Offset::ZERO && next < pin.start
 }
 
+/// Leaves out the partitions whose ancestors have unread events from before their splits. The
+/// events of a key thus come in order, and within a step from one partition.
+fn defer_children(stream: &Stream, pins: &mut Vec<PartitionPin>, progress: &Progress) {
+    if !stream.definition.has_grown() {
+        return;
+    }
+    let unread = pins.iter().map(|pin| {
+        (pin.partition, pin.start.max(progress.next(stream.id, pin.partition))..pin.end)
+    });
+    let unread = BTreeMap::from_iter(unread.filter(|(_, offsets)| !offsets.is_empty()));
+    pins.retain(|pin| {
+        let mut ancestors = stream.definition.ancestors(pin.partition);
+        ancestors.all(|(ancestor, split)| {
+            unread.get(&ancestor).is_none_or(|offsets| split <= offsets.start)
+        })
+    });
+}
+
 fn backlog(pin: &PartitionPin) -> u64 {
     pin.end.0.saturating_sub(pin.start.0)
 }
@@ -70,6 +88,7 @@ impl Ranges {
         events_max: u64,
     ) -> Result<Ranges, SqlError> {
         for (stream, pins) in pins.values_mut() {
+            defer_children(stream, pins, progress);
             for pin in pins {
                 if has_lost(progress, stream, pin) {
                     return Err(SqlError::unavailable(format!(
@@ -96,8 +115,8 @@ impl Ranges {
         let mut left = events_max;
         for (stream, pins) in ordered {
             for pin in pins {
-                pin.end = pin.start.advance(backlog(pin).min(left));
-                left -= backlog(pin);
+                pin.end = pin.end_of_step(left);
+                left = left.saturating_sub(backlog(pin));
                 progress.frontiers.entry(stream.id).or_default().0.insert(pin.partition, pin.end);
             }
         }

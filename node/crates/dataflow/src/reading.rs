@@ -25,7 +25,7 @@ pub struct Reading {
     pub progress: Progress,
     /// What each view below leaves out.
     pub omitted: Vec<Omitted>,
-    /// The stored entries, if they are in one place and have this node's layout. Reads block.
+    /// The stored entries, if they have this node's layout. Reads block.
     pub entries: Option<Arc<dyn Stored>>,
     /// True once a scan has asked for some keys of the result, or for its first rows.
     pub is_by_key: AtomicBool,
@@ -62,12 +62,12 @@ impl Reading {
     #[must_use]
     pub fn remote(plan: &Arc<DataflowPlan>, rows: RemoteRows) -> Reading {
         // The copies of a table can store its added columns in different ways.
-        let has_entries = !plan.is_table && plan.shards().is_none();
+        let has_entries = plan.has_stages() || plan.shards().is_none() && rows.has_planned_layout();
         let rows = Arc::new(rows);
         Reading {
             progress: rows.progress(),
             omitted: rows.omitted().to_vec(),
-            entries: has_entries.then(|| Arc::new(RemoteEntries::new(Arc::clone(&rows))) as _),
+            entries: has_entries.then(|| RemoteEntries::of_all(&rows)),
             is_by_key: false.into(),
             plan: Arc::clone(plan),
             place: Place::Elsewhere(rows),
@@ -88,9 +88,18 @@ impl Reading {
         }
     }
 
+    /// Returns the leases, unless the rows are this node's whole copy.
+    #[must_use]
+    pub fn leased(&self) -> Option<&Arc<RemoteRows>> {
+        if let Place::Elsewhere(rows) = &self.place { Some(rows) } else { None }
+    }
+
     /// Returns true if the order with this number can be read.
     #[must_use]
     pub fn has_order(&self, order: usize) -> bool {
+        if let Some(rows) = self.leased().filter(|_| self.plan.is_table) {
+            return rows.has_order(order);
+        }
         self.plan
             .index(order)
             .is_none_or(|index| self.entries.is_some() && self.progress.is_complete(index))

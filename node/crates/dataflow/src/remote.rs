@@ -14,32 +14,36 @@ use parking_lot::Mutex;
 
 use crate::cuts::{ATTEMPTS_MAX, overtaken};
 use crate::feed::{Feed, Update, Updates};
+use crate::maintainer::frontiers;
 use crate::offers::catalog_sum;
 use crate::pins::FragmentOutput;
+use crate::pins::Freshness;
 use crate::plan::DataflowPlan;
-use crate::request::{Frontiers, ShardRequest, decode_rows, decode_update, merge};
+use crate::request::{Frontiers, ShardRequest, decode_rows, decode_update, includes, merge};
 use crate::routing::Key;
 use crate::rows::Batches;
 use crate::shards::{Shards, first, totals};
 use crate::snapshot_request::{Grant, Need, Omitted, Page, SnapshotRequest, Wanted};
 
 /// The time after which the next holder is asked too. A frozen one thus costs a read no more.
-const HEDGE_DELAY: Duration = Duration::from_millis(250);
+pub(crate) const HEDGE_DELAY: Duration = Duration::from_millis(250);
 
 /// The interval at which the follower of an idle copy checks that it has a subscriber.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A snapshot or a bookmark of each shard. The leases end when this is dropped.
 pub struct RemoteRows {
-    of: Shards,
-    parts: Vec<Part>,
+    pub(crate) of: Shards,
+    pub(crate) parts: Vec<Part>,
+    /// The cut that was asked for. Slices have only their own partitions of it.
+    floor: Frontiers,
     /// True if the first scan must end the leases, because their responses go on.
     is_followed: bool,
 }
 
-struct Part {
-    node: Option<NodeId>,
-    grant: Grant,
+pub(crate) struct Part {
+    pub(crate) node: Option<NodeId>,
+    pub(crate) grant: Grant,
     response: Mutex<Option<FragmentOutput>>,
 }
 
@@ -51,7 +55,13 @@ impl Shards {
         floor: &Frontiers,
         need: Need,
     ) -> Result<Option<RemoteRows>, SqlError> {
-        self.lease(need, |wanted, need| SnapshotRequest::Read(wanted, floor.clone(), need)).await
+        if self.plan.has_stages() {
+            return Ok(Some(Box::pin(self.read_round(floor)).await?.1));
+        }
+        let rows = self
+            .lease(need, |wanted, need| SnapshotRequest::Read(wanted, floor.clone(), need))
+            .await?;
+        Ok(rows.map(|rows| RemoteRows { floor: floor.clone(), ..rows }))
     }
 
     /// Returns a snapshot of a whole copy, and its later changes, or those with a key.
@@ -61,6 +71,9 @@ impl Shards {
         need: Need,
         key: Option<&Key>,
     ) -> Result<Option<(RemoteRows, Updates)>, SqlError> {
+        if self.plan.has_stages() {
+            return Box::pin(self.follow_rounds(floor, key)).await.map(Some);
+        }
         let request = |wanted, need| SnapshotRequest::Follow(wanted, floor.clone(), need);
         let Some(rows) = self.lease(need, request).await? else { return Ok(None) };
         let mut feed = Feed::default();
@@ -101,7 +114,7 @@ impl Shards {
         join_all(each).await;
     }
 
-    fn wanted(&self, shard: u32) -> Result<Wanted, SqlError> {
+    pub(crate) fn wanted(&self, shard: u32) -> Result<Wanted, SqlError> {
         let catalog = catalog_sum(self.host.as_ref(), self.view.id, &self.plan);
         Ok(Wanted { id: self.id(shard)?, catalog })
     }
@@ -159,15 +172,17 @@ impl Shards {
         }
     }
 
-    fn with_parts(&self, parts: Vec<Part>) -> RemoteRows {
+    pub(crate) fn with_parts(&self, parts: Vec<Part>) -> RemoteRows {
         let mut of = self.clone();
-        of.built = (0..).zip(parts.iter().map(|part| part.node)).collect();
-        RemoteRows { of, parts, is_followed: false }
+        of.built = self.numbers().zip(parts.iter().map(|part| part.node)).collect();
+        RemoteRows { of, parts, floor: Frontiers::new(), is_followed: false }
     }
 }
 
 impl Part {
-    async fn of((node, mut response): (Option<NodeId>, FragmentOutput)) -> Result<Part, SqlError> {
+    pub(crate) async fn of(
+        (node, mut response): (Option<NodeId>, FragmentOutput),
+    ) -> Result<Part, SqlError> {
         let grant = Grant::decode(&first(&mut response).await?).map_err(SqlError::unavailable)?;
         Ok(Part { node, grant, response: Some(response).into() })
     }
@@ -186,6 +201,9 @@ impl RemoteRows {
         let each = Vec::from_iter(self.parts.iter().map(|part| part.grant.progress.clone()));
         let mut progress = totals(&each);
         each.iter().for_each(|shard| merge(&mut progress.frontiers, &shard.frontiers));
+        if self.of.plan.is_table {
+            merge(&mut progress.frontiers, &self.floor);
+        }
         progress
     }
 
@@ -198,14 +216,25 @@ impl RemoteRows {
     /// Returns snapshots that all stand at one frontier, no earlier than these.
     pub async fn aligned(self) -> Result<RemoteRows, SqlError> {
         let mut floor = self.progress().frontiers;
-        if self.parts.iter().all(|part| part.grant.progress.frontiers == floor) {
+        let is_aligned = if self.of.plan.is_table {
+            self.parts.len() == 1 || includes(&self.floor, &floor)
+        } else {
+            self.parts.iter().all(|part| part.grant.progress.frontiers == floor)
+        };
+        if is_aligned {
             return Ok(self);
         }
-        // The shards read the same streams, so the union of their cuts is a cut.
+        // The shards read the same streams, so the union of their cuts is a cut. That of slices
+        // can divide a transaction.
         let shards = self.into_shards();
         for attempt in 0..ATTEMPTS_MAX {
             let bookmarks = shards.bookmark(attempt != 0).await?;
             merge(&mut floor, &bookmarks.progress().frontiers);
+            if shards.plan.is_table {
+                let beyond = Freshness::AtLeast(floor.into_iter().collect());
+                floor =
+                    frontiers(&shards.plan, &shards.host.pin_inputs(&shards.plan, &beyond).await?);
+            }
             if let Some(rows) = bookmarks.read_at(&floor, None).await? {
                 return Ok(rows);
             }
@@ -227,9 +256,11 @@ impl RemoteRows {
                 responses => responses?,
             };
         for (part, mut response) in self.parts.iter_mut().zip(responses) {
-            let Some(grant) = response.try_next().await? else { return Ok(None) };
+            let grant = response.try_next().await.map_err(SqlError::under_lease)?;
+            let Some(grant) = grant else { return Ok(None) };
             part.grant = Grant::decode(&grant).map_err(SqlError::unavailable)?;
         }
+        self.floor.clone_from(frontiers);
         Ok(Some(self))
     }
 
@@ -252,14 +283,50 @@ impl RemoteRows {
             let schema = Arc::clone(self.of.plan.graph.output.schema());
             each.push(response.map(move |bytes| decode_rows(bytes?, &schema)).boxed());
         }
+        // One shard has given up the index, and all must have the same order.
+        if order == 0 && index.is_some() && 1 < each.len() {
+            drop(each);
+            return Box::pin(self.begin(0, &[self.of.plan.graph.output.all()])).await;
+        }
         Ok((order, each))
     }
 
-    /// Reads the entries of a whole copy from a key on.
-    pub(crate) async fn page(&self, start: &[u8]) -> Result<Page, SqlError> {
-        let mut responses =
-            self.ask_each(|lease| SnapshotRequest::Entries(lease, start.to_vec())).await?;
-        Page::decode(&first(&mut responses[0]).await?).map_err(SqlError::unavailable)
+    /// Returns the node of each shard, and the request with which any node can scan it there.
+    #[must_use]
+    pub fn scans(&self, order: usize, ranges: &[KeyRange]) -> Vec<(Option<NodeId>, ShardRequest)> {
+        let index = self.of.plan.index(order).map(|index| index.id);
+        let scan =
+            |lease| SnapshotRequest::Scan { lease, index, is_last: false, ranges: ranges.to_vec() };
+        self.parts
+            .iter()
+            .map(|part| (part.node, ShardRequest::Snapshot(scan(part.grant.lease))))
+            .collect()
+    }
+
+    /// Returns true if every shard can be read in the order with this number.
+    pub(crate) fn has_order(&self, order: usize) -> bool {
+        let index = self.of.plan.index(order);
+        index.is_none_or(|index| {
+            self.parts.iter().all(|part| part.grant.progress.is_complete(index))
+        })
+    }
+
+    /// Returns true if the snapshots store their rows as this node's plan would.
+    pub(crate) fn has_planned_layout(&self) -> bool {
+        let plan = &self.of.plan;
+        let is_alike = |shard| {
+            shard != 0
+                && plan.of_shard(shard).is_ok_and(|slice| slice.fingerprint == plan.fingerprint)
+        };
+        plan.first_added_column().is_none() || self.of.numbers().next().is_some_and(is_alike)
+    }
+
+    /// Reads the entries of one part from a key on.
+    pub(crate) async fn page(&self, part: usize, start: &[u8]) -> Result<Page, SqlError> {
+        let Part { node, grant, .. } = &self.parts[part];
+        let request = SnapshotRequest::Entries(grant.lease, start.to_vec());
+        let mut response = self.of.ask(*node, ShardRequest::Snapshot(request)).await?;
+        Page::decode(&first(&mut response).await?).map_err(SqlError::unavailable)
     }
 
     async fn ask_each(
@@ -270,7 +337,7 @@ impl RemoteRows {
         for part in &self.parts {
             each.push(self.of.ask(part.node, ShardRequest::Snapshot(request(part.grant.lease))));
         }
-        try_join_all(each).await
+        try_join_all(each).await.map_err(SqlError::under_lease)
     }
 }
 

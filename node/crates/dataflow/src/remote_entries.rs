@@ -6,20 +6,21 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
-use alluvium_views::dataflow::{StorageError, Stored, Visit};
+use alluvium_views::dataflow::{Merged, StorageError, Stored, Visit};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::remote::RemoteRows;
 use crate::snapshot_request::Page;
 
-/// The size at which the cache is emptied.
+/// The size at which the caches of all parts are emptied.
 const CACHE_BYTES_MAX: usize = 4 << 20;
 
 /// Its calls block, so they must not run on a thread of the runtime.
 #[derive(Debug)]
 pub(crate) struct RemoteEntries {
     rows: Arc<RemoteRows>,
+    part: usize,
     runtime: Handle,
     cache: Mutex<Cache>,
 }
@@ -32,8 +33,21 @@ struct Cache {
 }
 
 impl RemoteEntries {
-    pub fn new(rows: Arc<RemoteRows>) -> RemoteEntries {
-        RemoteEntries { rows, runtime: Handle::current(), cache: Mutex::default() }
+    /// Returns the entries of each part.
+    pub fn of_each(rows: &Arc<RemoteRows>) -> Vec<Arc<dyn Stored>> {
+        let of = |part| RemoteEntries {
+            rows: Arc::clone(rows),
+            part,
+            runtime: Handle::current(),
+            cache: Mutex::default(),
+        };
+        (0..rows.parts.len()).map(|part| Arc::new(of(part)) as _).collect()
+    }
+
+    /// Returns the entries of all parts together.
+    pub fn of_all(rows: &Arc<RemoteRows>) -> Arc<dyn Stored> {
+        let mut each = RemoteEntries::of_each(rows);
+        if each.len() == 1 { each.swap_remove(0) } else { Arc::new(Merged(each)) }
     }
 
     /// Returns a page whose range includes a key.
@@ -46,9 +60,9 @@ impl RemoteEntries {
         {
             return Ok(Arc::clone(page));
         }
-        let page = self.runtime.block_on(self.rows.page(key));
+        let page = self.runtime.block_on(self.rows.page(self.part, key));
         let page = Arc::new(page.map_err(|error| StorageError(error.to_string()))?);
-        if CACHE_BYTES_MAX < cache.bytes {
+        if CACHE_BYTES_MAX / self.rows.parts.len() < cache.bytes {
             *cache = Cache::default();
         }
         cache.bytes +=

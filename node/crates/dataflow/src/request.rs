@@ -11,6 +11,7 @@
 //! follow:      lease u64
 //! export:      view u64 | shard u32 | fingerprint u64
 //! snapshot:    see `snapshot_request`
+//! kind 20:     see `round_request`
 //! frontiers:   list of (stream u64 | list of (partition u32 | next offset u64))
 //! ```
 //!
@@ -41,8 +42,9 @@ use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 
 use crate::feed::Update;
+use crate::round_request::RoundRequest;
 pub use crate::snapshot_request::ShardId;
-use crate::snapshot_request::SnapshotRequest;
+use crate::snapshot_request::{SnapshotRequest, Wanted};
 
 const VERSION: u8 = 1;
 
@@ -70,6 +72,8 @@ pub enum ShardRequest {
     Export(ShardId),
     /// Reads without stopping the shard. Needs cluster version 11.
     Snapshot(SnapshotRequest),
+    /// Concerns the rounds of a view with stages. Needs cluster version 11.
+    Round(Wanted, RoundRequest),
 }
 
 impl ShardRequest {
@@ -106,6 +110,10 @@ impl ShardRequest {
                 writer.u8(7);
                 id.encode(&mut writer);
             }
+            ShardRequest::Round(wanted, request) => {
+                writer.u8(20);
+                request.encode(*wanted, &mut writer);
+            }
             ShardRequest::Snapshot(request) => {
                 writer.u8(8);
                 request.encode(&mut writer);
@@ -135,6 +143,10 @@ impl ShardRequest {
             6 => ShardRequest::Follow(reader.u64()?),
             7 => ShardRequest::Export(ShardId::decode(reader)?),
             8 => ShardRequest::Snapshot(SnapshotRequest::decode(reader)?),
+            20 => {
+                let (wanted, request) = RoundRequest::decode(reader)?;
+                ShardRequest::Round(wanted, request)
+            }
             found => {
                 return Err(Malformed::Unknown { what: "request", found: found.into(), at: 1 });
             }

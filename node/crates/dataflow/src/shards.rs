@@ -11,14 +11,15 @@ use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
 use alluvium_core::meta::version::GRAPH_FINGERPRINTS;
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::Stream;
 use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::{KeyRange, Progress};
 use bytes::Bytes;
+use futures::StreamExt;
 use futures::future::try_join_all;
 use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 
 use super::request::{Frontiers, ShardId, ShardRequest, decode_rows, decode_update, merge};
@@ -47,6 +48,8 @@ pub struct Shards {
     pub plan: Arc<DataflowPlan>,
     /// The node on which each shard was found built. It is asked before the holders.
     pub(crate) built: BTreeMap<u32, Option<NodeId>>,
+    /// The slices that are read, if the view is a table.
+    pub(crate) slices: Vec<Slice>,
 }
 
 /// The shards of a view while they are held.
@@ -70,11 +73,16 @@ impl Shards {
     /// Returns the means to reach the shards of a view on their holders.
     #[must_use]
     pub fn new(host: Arc<dyn ShardHost>, view: Arc<View>, plan: Arc<DataflowPlan>) -> Shards {
-        Shards { host, view, plan, built: BTreeMap::new() }
+        let count =
+            if plan.is_table { host.slice_count(plan.streams[0].id).unwrap_or(1) } else { 0 };
+        Shards { host, view, plan, built: BTreeMap::new(), slices: Slice::all(count).collect() }
     }
 
-    pub(crate) fn numbers(&self) -> std::ops::Range<u32> {
-        0..self.plan.shards().unwrap_or(1)
+    /// Returns the numbers of the shards or slices.
+    pub fn numbers(&self) -> std::vec::IntoIter<u32> {
+        let slices = self.slices.iter().map(|slice| slice.shard());
+        let shards = 0..self.plan.shards().unwrap_or(1);
+        if self.plan.is_table { Vec::from_iter(slices) } else { Vec::from_iter(shards) }.into_iter()
     }
 
     pub(crate) async fn ask(
@@ -93,7 +101,7 @@ impl Shards {
     }
 
     /// Returns true if the catalog still has the view and its streams as they were planned.
-    fn is_in_catalog(&self) -> bool {
+    pub(crate) fn is_in_catalog(&self) -> bool {
         let (streams, views) = self.host.catalogs();
         let is_unaltered = |planned: &Arc<Stream>| {
             let present = streams.get(&planned.definition.name);
@@ -106,7 +114,8 @@ impl Shards {
     }
 
     pub(crate) fn id(&self, shard: u32) -> Result<ShardId, SqlError> {
-        let plan = self.plan.of_shard(shard)?;
+        // All slices have the result of their table.
+        let plan = self.plan.of_shard(if self.plan.is_table { 0 } else { shard })?;
         let knows_graphs = GRAPH_FINGERPRINTS <= self.host.cluster_version();
         let fingerprint =
             if knows_graphs { plan.result_fingerprint } else { plan.text_fingerprint };
@@ -163,6 +172,9 @@ impl Shards {
 
     /// Waits until every shard has passed `floor`. A long backfill runs here, with nothing held.
     pub async fn reach(&self, floor: &Frontiers) -> Result<(), SqlError> {
+        if self.plan.has_stages() {
+            return Box::pin(self.read_round(floor)).await.map(drop);
+        }
         let request = |id| ShardRequest::Reach(id, floor.clone());
         try_join_all(self.numbers().map(|shard| self.ask_any(shard, request))).await.map(drop)
     }
@@ -208,7 +220,9 @@ impl Shards {
 
     /// Returns the encoded result of the audit of each shard.
     pub async fn audit(&self) -> Result<Vec<Bytes>, SqlError> {
-        let audits = self.numbers().map(|shard| async move {
+        // With stages, no shard can be built alone, so a holder of the first audits all.
+        let count = if self.plan.has_stages() { 1 } else { usize::MAX };
+        let audits = self.numbers().take(count).map(|shard| async move {
             first(&mut self.ask_any(shard, ShardRequest::Audit).await?.1).await
         });
         try_join_all(audits).await
@@ -238,7 +252,8 @@ impl Leases {
                 Progress::decode(&first(&mut response.await?).await?).map_err(SqlError::unavailable)
             });
         }
-        Ok(Progress { frontiers, ..totals(&try_join_all(each).await?) })
+        let each = try_join_all(each).await.map_err(SqlError::under_lease)?;
+        Ok(Progress { frontiers, ..totals(&each) })
     }
 }
 
@@ -256,7 +271,7 @@ impl Leased {
         for (node, lease) in self.leases.iter().copied() {
             each.push(self.of.ask(node, request(lease)));
         }
-        try_join_all(each).await
+        try_join_all(each).await.map_err(SqlError::under_lease)
     }
 
     /// Begins to read at least these ranges of each shard, in stored order.
@@ -285,11 +300,16 @@ impl Leased {
 pub(crate) fn totals(shards: &[Progress]) -> Progress {
     let rows = shards.iter().map(|shard| shard.rows).sum();
     let quarantined = shards.iter().map(|shard| shard.quarantined).sum();
-    Progress { rows, quarantined, ..shards.first().cloned().unwrap_or_default() }
+    let mut totals = Progress { rows, quarantined, ..shards.first().cloned().unwrap_or_default() };
+    for (id, is_complete) in &mut totals.indexes {
+        *is_complete = shards.iter().all(|shard| shard.indexes.get(id) == Some(&true));
+    }
+    totals
 }
 
 pub(crate) async fn first(response: &mut FragmentOutput) -> Result<Bytes, SqlError> {
-    response.try_next().await?.ok_or_else(|| SqlError::unavailable("a shard's response is empty"))
+    let empty = || Err(SqlError::unavailable("a shard's response is empty"));
+    response.next().await.unwrap_or_else(empty).map_err(SqlError::under_lease)
 }
 
 impl std::fmt::Debug for Leases {

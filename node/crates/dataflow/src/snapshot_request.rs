@@ -223,12 +223,12 @@ impl ShardId {
 }
 
 impl Wanted {
-    fn encode(self, writer: &mut Writer) {
+    pub(crate) fn encode(self, writer: &mut Writer) {
         self.id.encode(writer);
         writer.u64(self.catalog);
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Wanted, Malformed> {
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Wanted, Malformed> {
         Ok(Wanted { id: ShardId::decode(reader)?, catalog: reader.u64()? })
     }
 }

@@ -122,6 +122,9 @@ impl TemporalSteps {
         // Events beyond these new pins are later than the closed time. Those between the two sets
         // of pins need not be.
         let mut ahead = host.pin_closed(&inputs, closed).await?;
+        if !plan.knows_splits(&ahead) {
+            return Err(SqlError::not_found("an input has just gained partitions; try again"));
+        }
         let mut settled = closed;
         for (id, (stream, later)) in &ahead {
             let mut between = Vec::new();

@@ -6,6 +6,7 @@
 //! progress.
 
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
@@ -68,22 +69,7 @@ impl Maintainer<'_> {
         }
 
         let store = self.host.copies()?.store(view.id, plan.shard);
-        let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
-        tokio::task::spawn_blocking(move || {
-            let exported = store.export(&mut |chunk| {
-                let sent = sender.blocking_send(Ok(Bytes::from(chunk)));
-                if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-            });
-            if let Err(error) = exported {
-                // The receiver may have gone away.
-                let _ = sender.blocking_send(Err(SqlError::unavailable(error)));
-            }
-        });
-        let chunks = stream::unfold(receiver, |mut receiver| async move {
-            let chunk = receiver.recv().await?;
-            Some((chunk, receiver))
-        });
-        Ok(Box::pin(stream::iter([Ok(Bytes::from(progress.encode()))]).chain(chunks)))
+        Ok(Box::pin(stream::iter([Ok(Bytes::from(progress.encode()))]).chain(chunks_of(store))))
     }
 }
 
@@ -98,9 +84,12 @@ impl Stepper<'_> {
         // The state of a derived view refers to journals that only its own node has.
         let (_, views) = self.host.catalogs();
         let entry = views.get(&self.view.definition.name);
+        let is_served = entry.is_some_and(|entry| entry.built && entry.current.id == self.view.id);
+        let is_placed_table =
+            self.plan.is_table && self.host.slice_count(self.plan.streams[0].id).is_some();
         if !progress.usage.is_empty()
             || self.plan.is_derived()
-            || !entry.is_some_and(|entry| entry.built && entry.current.id == self.view.id)
+            || !(is_served || is_placed_table)
             || self.host.cluster_version() < FORWARDED_READS
             || self.host.live_peers().is_empty()
         {
@@ -167,6 +156,26 @@ impl Stepper<'_> {
             None => Ok(response),
         }
     }
+}
+
+/// Begins to export a store.
+pub(crate) fn chunks_of(store: Arc<dyn StateStore>) -> FragmentOutput {
+    let (sender, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
+    tokio::task::spawn_blocking(move || {
+        let exported = store.export(&mut |chunk| {
+            let sent = sender.blocking_send(Ok(Bytes::from(chunk)));
+            if sent.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        if let Err(error) = exported {
+            // The receiver may have gone away.
+            let _ = sender.blocking_send(Err(SqlError::unavailable(error)));
+        }
+    });
+    let chunks = stream::unfold(receiver, |mut receiver| async move {
+        let chunk = receiver.recv().await?;
+        Some((chunk, receiver))
+    });
+    Box::pin(chunks)
 }
 
 /// Returns the progress in a store, if the state is intact and has this fingerprint. Blocks.

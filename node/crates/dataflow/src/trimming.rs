@@ -122,12 +122,20 @@ impl Dataflows {
         let mut is_done = true;
         state.amend(|stored, progress| {
             let mut writes = Writes::default();
+            progress
+                .links
+                .replaced_from
+                .iter_mut()
+                .for_each(|from| from.include(present.0.keys().copied()));
             for (partition, from) in
                 progress.links.replaced_from.iter_mut().flat_map(|it| &mut it.0)
             {
                 // No reader can go on from before the start of the log.
                 let last = present.0[partition];
-                let read = readers.iter().filter_map(|it| it.0.get(partition).copied()).min();
+                let read = readers
+                    .iter()
+                    .map(|reader| reader.0.get(partition).copied().unwrap_or_default())
+                    .min();
                 let start = pinned.get(&(table, *partition)).map(|offsets| offsets.start);
                 let end = read.unwrap_or(last).max(start.unwrap_or_default()).clamp(*from, last);
                 *from = trim_replaced(stored, *partition, *from..end, &mut writes)?;

@@ -2,6 +2,10 @@
 
 use alluvium_functions::declaration::{Declaration, Subject};
 
+const LOCKS: &str = "Waits for an [advisory lock](CLIENTS.md#advisory-locks).";
+const TRIES: &str = "Takes an advisory lock if that needs no wait.";
+const UNLOCKS: &str = "Frees an advisory lock. False if the session does not hold it.";
+
 /// The functions that this crate adds.
 pub const DECLARATIONS: &[Declaration] = &[
     Declaration::public(
@@ -14,11 +18,42 @@ pub const DECLARATIONS: &[Declaration] = &[
         Subject::CATALOG,
         "pg_advisory_unlock_all",
         "()",
-        "Does nothing. Connection pools call it.",
+        "Frees the session's advisory locks.",
+    ),
+    Declaration::public(Subject::CATALOG, "pg_advisory_lock", "(key [, key])", LOCKS),
+    Declaration::public(Subject::CATALOG, "pg_advisory_lock_shared", "(key [, key])", LOCKS),
+    Declaration::public(Subject::CATALOG, "pg_advisory_xact_lock", "(key [, key])", LOCKS),
+    Declaration::public(Subject::CATALOG, "pg_advisory_xact_lock_shared", "(key [, key])", LOCKS),
+    Declaration::public(Subject::CATALOG, "pg_try_advisory_lock", "(key [, key]) → boolean", TRIES),
+    Declaration::public(
+        Subject::CATALOG,
+        "pg_try_advisory_lock_shared",
+        "(key [, key]) → boolean",
+        TRIES,
+    ),
+    Declaration::public(
+        Subject::CATALOG,
+        "pg_try_advisory_xact_lock",
+        "(key [, key]) → boolean",
+        TRIES,
+    ),
+    Declaration::public(
+        Subject::CATALOG,
+        "pg_try_advisory_xact_lock_shared",
+        "(key [, key]) → boolean",
+        TRIES,
+    ),
+    Declaration::public(Subject::CATALOG, "pg_advisory_unlock", "(key [, key]) → boolean", UNLOCKS),
+    Declaration::public(
+        Subject::CATALOG,
+        "pg_advisory_unlock_shared",
+        "(key [, key]) → boolean",
+        UNLOCKS,
     ),
     Declaration::internal("each_row"),
     Declaration::internal("match_condition"),
     Declaration::internal("only_row"),
+    Declaration::internal("percentile_position"),
     Declaration::internal("system_time_as_of"),
     Declaration::internal("untyped_element"),
 ];

@@ -15,6 +15,7 @@
 pub mod bytea;
 pub mod column_names;
 pub mod declarations;
+mod doubts;
 pub mod numbers;
 pub mod original;
 pub mod planned_table;
@@ -89,7 +90,20 @@ pub async fn plan(state: &SessionState, mut statement: Parsed) -> Result<Logical
     if let Some(syntax) = syntax_of(&mut statement) {
         SUBJECTS.iter().try_for_each(|rules| (rules.syntax)(syntax, state))?;
     }
-    let plan = state.statement_to_plan(statement).await?;
+    let planned = state.statement_to_plan(statement.clone()).await;
+    if let Ok(plan) = &planned {
+        limits::check_plan(plan)?;
+    }
+    let is_corrected = syntax_of(&mut statement).is_some_and(|syntax| match &planned {
+        Ok(plan) if doubts::has_sort_keys(plan) => {
+            doubts::reads_field(plan) && relations::qualify_outer_columns(syntax, state)
+        }
+        _ => relations::complete(syntax, state),
+    });
+    if !is_corrected {
+        return Ok(planned?);
+    }
+    let plan = Box::pin(state.statement_to_plan(statement)).await?;
     limits::check_plan(&plan)?;
     Ok(plan)
 }

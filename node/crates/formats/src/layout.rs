@@ -41,12 +41,14 @@ const STORED_NAME_KEY: &str = "alluvium.stored_name";
 #[derive(Debug)]
 pub struct Layout {
     version: u32,
+    enforced_from: u32,
     /// The schema of log entries: the log schema under stored names.
     stored: SchemaRef,
     segment: SchemaRef,
     scan: SchemaRef,
     /// The value of each column in events that lack it, as an array of one row.
     missing_values: Vec<Option<ArrayRef>>,
+    filtered: Vec<String>,
     payloads: OnceLock<PayloadReader>,
 }
 
@@ -96,13 +98,29 @@ impl Layout {
         });
         let (segment, scan) = (segment_schema(&stored), scan_schema(schema));
         let (missing_values, payloads) = (missing_values.collect(), OnceLock::new());
-        Layout { version, stored, segment, scan, missing_values, payloads }
+        let enforced_from = schema.declarations().enforced_from;
+        let columns = schema.columns().iter().zip(schema.stored_columns());
+        let filtered = columns.filter(|(column, _)| schema.is_filtered(column));
+        let filtered = filtered.map(|(_, stored)| stored.name.clone()).collect();
+        Layout { version, enforced_from, stored, segment, scan, missing_values, filtered, payloads }
+    }
+
+    /// Returns the stored names of the columns of which segments get Bloom filters.
+    #[must_use]
+    pub fn filtered(&self) -> &[String] {
+        &self.filtered
     }
 
     /// Returns the version of the stream's definition.
     #[must_use]
     pub fn version(&self) -> u32 {
         self.version
+    }
+
+    /// Returns the version that last added a constraint. No older events may be appended.
+    #[must_use]
+    pub fn enforced_from(&self) -> u32 {
+        self.enforced_from
     }
 
     /// Returns the reader of log entries, which is fastest for those of this version.

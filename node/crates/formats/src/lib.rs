@@ -17,6 +17,7 @@
 pub mod calendar;
 pub mod columns;
 pub mod files;
+pub mod jsonb;
 pub mod layout;
 pub mod names;
 pub mod postgres;

@@ -6,7 +6,7 @@ use alluvium_core::meta::NAME_BYTES_MAX;
 use alluvium_core::schema::HIDDEN_COLUMNS;
 
 /// The words that PostgreSQL or Alluvium's parser does not take as the name of a column.
-const RESERVED: &str = "all analyse analyze and any array as asc asymmetric authorization binary \
+pub const RESERVED: &str = "all analyse analyze and any array as asc asymmetric authorization binary \
     both case cast check collate collation column concurrently constraint create cross \
     current_catalog current_date current_role current_schema current_time current_timestamp \
     current_user default deferrable desc distinct do else end except exists false fetch for \

@@ -18,6 +18,7 @@
 
 pub mod aggregates;
 pub mod any_or_null;
+pub mod array_extremes;
 pub mod count_distinct;
 pub mod date_bin;
 pub mod declaration;

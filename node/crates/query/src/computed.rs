@@ -1,4 +1,4 @@
-//! Compiles and evaluates the defaults and generated columns of a stream.
+//! Compiles and evaluates the defaults, generated columns and conditions of a stream.
 //!
 //! An expression is planned like the one column of a query over the stream's other columns, in
 //! PostgreSQL's dialect and UTC. Its value therefore does not depend on who appends.
@@ -7,17 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use alluvium_core::ids::StreamId;
+use alluvium_core::schema::constraint::{Constraint, ConstraintKind};
+use alluvium_core::schema::table::DELETED;
 use alluvium_core::schema::{Column, ColumnType, Computed, StreamSchema};
 use alluvium_core::stream::Stream;
 use alluvium_dialect::SessionFunctions;
 use alluvium_dialect::bytea;
 use alluvium_formats::columns::{field, log_schema, log_type};
 use alluvium_formats::rows::{self, Compute};
-use alluvium_sql::error::SqlError;
+use alluvium_sql::error::{ErrorKind, SqlError, SqlState};
 use alluvium_sql::parser::parameters::Placeholders;
 use alluvium_sql::parser::{self, Statement};
 use alluvium_sql::tree::Tree;
-use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions, new_empty_array};
+use arrow::array::{
+    ArrayRef, AsArray, BooleanArray, RecordBatch, RecordBatchOptions, new_empty_array,
+};
+use arrow::compute::filter_record_batch;
 use arrow::datatypes::{DataType, Schema};
 use datafusion::common::DFSchemaRef;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -32,20 +37,30 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 
 use crate::catalog::{Catalog, OneCatalog, Tables};
+use crate::sequences::{SessionSequences, functions};
 use crate::views::validation;
 
 /// The name of the table that stands for the row.
 const ROW: &str = "new";
 
-/// The compiled expressions of one stream, by column index.
+/// The compiled expressions of one stream.
 #[derive(Debug)]
-pub(crate) struct ComputedColumns(BTreeMap<usize, Expression>);
+pub(crate) struct ComputedColumns {
+    /// The defaults and generated columns, by column index.
+    expressions: BTreeMap<usize, Expression>,
+    /// The conditions of check constraints and partial indexes, by their names.
+    conditions: BTreeMap<String, Expression>,
+}
 
 /// The expressions of one stream, with the `current_user` and the settings of a writer.
 #[derive(Debug)]
 pub(crate) struct SessionColumns {
     pub(crate) columns: Arc<ComputedColumns>,
     pub(crate) functions: SessionFunctions,
+    pub(crate) sequences: Arc<SessionSequences>,
+    pub(crate) stream: Arc<Stream>,
+    /// True for rows that the stream has already, which no check constraint refuses.
+    pub(crate) is_stored: bool,
 }
 
 /// The compiled expressions of the stream definitions that are in use.
@@ -59,6 +74,8 @@ struct Expression {
     code: Code,
     /// The name of a function whose result may differ between calls.
     varying_function: Option<String>,
+    /// True if the result may also differ between the rows of one statement.
+    is_volatile: bool,
     /// The indices of the columns that the expression reads.
     reads: BTreeSet<usize>,
 }
@@ -107,12 +124,32 @@ impl ComputedColumns {
                 expressions.insert(index, expression);
             }
         }
-        Ok(ComputedColumns(expressions))
+        let mut conditions = BTreeMap::new();
+        for constraint in schema.constraints() {
+            let Some(text) = constraint.condition() else { continue };
+            let condition = Expression::condition(base, text, schema)?;
+            if let (Some(name), Some(_)) = (&condition.varying_function, constraint.unique()) {
+                let reason = format!("{name}() is not immutable, so an index cannot depend on it");
+                return Err(SqlError::invalid(reason));
+            }
+            conditions.insert(constraint.name.clone(), condition);
+        }
+        Ok(ComputedColumns { expressions, conditions })
+    }
+
+    /// Evaluates the condition of a constraint for rows in the log schema.
+    pub(crate) fn condition(
+        &self,
+        name: &str,
+        rows: &RecordBatch,
+        session: Option<&SessionColumns>,
+    ) -> Result<BooleanArray, SqlError> {
+        Ok(self.conditions[name].evaluate(rows, session)?.as_boolean().clone())
     }
 
     /// Returns the function, if any, through which equal input may give a column another value.
     pub(crate) fn varying_function(&self, column: usize) -> Option<&str> {
-        let expression = self.0.get(&column)?;
+        let expression = self.expressions.get(&column)?;
         let inherited = || expression.reads.iter().find_map(|&read| self.varying_function(read));
         expression.varying_function.as_deref().or_else(inherited)
     }
@@ -120,9 +157,87 @@ impl ComputedColumns {
 
 impl Compute for SessionColumns {
     fn evaluate(&self, column: usize, rows: &RecordBatch) -> Result<ArrayRef, String> {
-        let expression = self.columns.0.get(&column).ok_or("the column has no expression")?;
-        expression.evaluate(rows, Some(&self.functions)).map_err(|error| error.to_string())
+        let expression =
+            self.columns.expressions.get(&column).ok_or("the column has no expression")?;
+        expression.evaluate(rows, Some(self)).map_err(|error| error.to_string())
     }
+
+    fn check(&self, rows: &RecordBatch) -> Result<(), String> {
+        self.check_new(rows).map_err(|error| error.to_string())
+    }
+
+    fn was_unavailable(&self) -> bool {
+        let kind = self.sequences.failure.lock().as_ref().map(SqlError::kind);
+        matches!(kind, Some(ErrorKind::Unavailable | ErrorKind::ResourceExhausted))
+    }
+}
+
+impl SessionColumns {
+    fn check_new(&self, rows: &RecordBatch) -> Result<(), SqlError> {
+        let name = &self.stream.definition.name;
+        let schema = &self.stream.definition.schema;
+        if self.is_stored || schema.constraints().is_empty() || rows.num_rows() == 0 {
+            return Ok(());
+        }
+        let mut rows = rows.clone();
+        if schema.is_table() {
+            let is_written = rows[DELETED].as_boolean().iter().map(|flag| Some(flag != Some(true)));
+            rows = filter_record_batch(&rows, &is_written.collect())?;
+        } else if schema.uniques().next().is_some() {
+            return Err(needs_key_first(name));
+        }
+        let violated = self.violated(schema.constraints().iter(), &rows)?;
+        violated.map_or(Ok(()), |constraint| Err(SqlError::check_violation(name, constraint)))
+    }
+
+    /// Returns the name of a check constraint that is false for a row. As in PostgreSQL, they are
+    /// tried in the order of their names.
+    pub(crate) fn violated<'a>(
+        &self,
+        constraints: impl Iterator<Item = &'a Constraint>,
+        rows: &RecordBatch,
+    ) -> Result<Option<&'a String>, SqlError> {
+        let checks = constraints.filter(|it| matches!(it.kind, ConstraintKind::Check(_)));
+        for name in BTreeSet::from_iter(checks.map(|check| &check.name)) {
+            if self.columns.condition(name, rows, Some(self))?.false_count() != 0 {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Returns the error for a unique constraint on a stream.
+pub(crate) fn needs_key_first(stream: &str) -> SqlError {
+    SqlError::unsupported(format!(
+        "with a UNIQUE constraint, \"{stream}\" takes rows only if it has a PRIMARY KEY: add one"
+    ))
+}
+
+/// Checks a condition, and returns the names of the columns that it reads.
+pub(crate) fn condition_columns(
+    base: &SessionState,
+    text: &str,
+    schema: &StreamSchema,
+) -> Result<Vec<String>, SqlError> {
+    let reads = Expression::condition(base, text, schema)?.reads;
+    Ok(reads.into_iter().map(|index| schema.columns()[index].name.clone()).collect())
+}
+
+/// Like [`constant_default`], but also evaluates a default such as `now()`.
+pub(crate) fn stable_default(
+    base: &SessionState,
+    column: &Column,
+) -> Result<Option<ArrayRef>, SqlError> {
+    if column.default_text().is_none() {
+        return Ok(None);
+    }
+    let stable = Expression::of(base, column, &[])?.filter(|default| {
+        let Code::PerBatch(planned) = &default.code else { return !default.is_volatile };
+        let reads_session = planned.expr.exists(|part| Ok(SessionFunctions::is_call(part)));
+        !default.is_volatile && matches!(reads_session, Ok(false))
+    });
+    stable.map(|it| converted(it.evaluate(&one_row(), None)?, column)).transpose()
 }
 
 /// Returns a column's default as one value of its log type, or `None` unless it has a default that
@@ -191,15 +306,40 @@ impl Expression {
         }
     }
 
+    fn condition(
+        base: &SessionState,
+        text: &str,
+        schema: &StreamSchema,
+    ) -> Result<Expression, SqlError> {
+        let planned = Planned::new(base, &format!("({text})"), schema.own_columns());
+        let planned =
+            planned.map_err(|error| error.with_suffix(" (in the condition of a constraint)"))?;
+        if planned.data_type()? != DataType::Boolean {
+            let error =
+                SqlError::invalid(format!("the condition ({text}) must be of type BOOLEAN"));
+            return Err(error.with_state(SqlState::DatatypeMismatch));
+        }
+        let condition = Expression::new(planned)?;
+        if condition.is_volatile {
+            return Err(SqlError::invalid(format!(
+                "the condition ({text}) must not call a volatile function"
+            )));
+        }
+        Ok(condition)
+    }
+
     fn new(planned: Planned) -> Result<Expression, SqlError> {
         let (mut varying_function, mut is_per_batch) = (None, false);
+        let mut is_volatile = false;
         let mut reads = BTreeSet::new();
         planned.expr.apply(|expr| {
             if let Expr::Column(column) = expr {
                 reads.insert(planned.input.index_of_column(column)?);
             } else if let Expr::ScalarFunction(call) = expr {
                 let volatility = call.func.signature().volatility;
-                is_per_batch |= volatility == Volatility::Stable;
+                is_per_batch |=
+                    volatility == Volatility::Stable || call.name() == functions::NEXTVAL;
+                is_volatile |= volatility == Volatility::Volatile;
                 if volatility != Volatility::Immutable {
                     varying_function = Some(call.name().to_owned());
                 }
@@ -210,13 +350,13 @@ impl Expression {
             true => Code::PerBatch(Box::new(planned)),
             false => Code::Fixed(planned.physical(None)?),
         };
-        Ok(Expression { code, varying_function, reads })
+        Ok(Expression { code, varying_function, is_volatile, reads })
     }
 
     fn evaluate(
         &self,
         rows: &RecordBatch,
-        session: Option<&SessionFunctions>,
+        session: Option<&SessionColumns>,
     ) -> Result<ArrayRef, SqlError> {
         let value = match &self.code {
             Code::Fixed(physical) => physical.evaluate(rows)?,
@@ -299,7 +439,7 @@ impl Planned {
 
     fn physical(
         &self,
-        session: Option<&SessionFunctions>,
+        session: Option<&SessionColumns>,
     ) -> Result<Arc<dyn PhysicalExpr>, SqlError> {
         let context = SimplifyContext::builder()
             .with_schema(Arc::clone(&self.input))
@@ -307,7 +447,10 @@ impl Planned {
             .with_current_time()
             .build();
         let expr = match session {
-            Some(session) => session.bind(self.expr.clone())?.data,
+            Some(session) => functions::bind(
+                session.functions.bind(self.expr.clone())?.data,
+                &session.sequences,
+            )?,
             None => self.expr.clone(),
         };
         let expr = ExprSimplifier::new(context).simplify(expr)?;
@@ -323,6 +466,7 @@ fn state_over(base: &SessionState, columns: &[Column]) -> Result<SessionState, S
     let tables = Tables::from([(ROW.to_owned(), row)]);
     let catalog = Catalog::new(tables, Tables::new(), Tables::new(), Tables::new());
     let mut state = alluvium_dialect::condition_state(base)?;
+    functions::register_unbound(&mut state)?;
     state.register_catalog_list(Arc::new(OneCatalog(Arc::new(catalog))));
     Ok(state)
 }

@@ -68,10 +68,11 @@ pub(crate) struct Keys {
 impl Keys {
     /// Finds the keys by the names of their columns.
     pub fn of(table: &Stream, rows: &RecordBatch) -> Result<Keys, ArrowError> {
-        let schema = columns::query_schema(&table.definition.schema);
-        let keys = table.definition.partition_by.iter().map(|key| schema.field(*key));
-        let columns =
-            keys.map(|key| cast(rows.column(rows.schema().index_of(key.name())?), key.data_type()));
+        let columns = table.definition.partition_by.iter().map(|key| {
+            let column = &table.definition.schema.columns()[*key];
+            let data_type = columns::scan_type(&columns::log_type(&column.column_type));
+            cast(rows.column(rows.schema_ref().index_of(&column.name)?), &data_type)
+        });
         let columns = columns.collect::<Result<Vec<_>, _>>()?;
         let fields = columns.iter().map(|values| SortField::new(values.data_type().clone()));
         Ok(Keys {

@@ -8,7 +8,9 @@ use alluvium_dialect::original::conditional_arguments::ConditionalArguments;
 use alluvium_dialect::original::literals::Literals;
 use alluvium_dialect::original::{integer_cast, interval_arithmetic};
 use alluvium_dialect::relations::{NullSafeKeys, SeparateInLists};
-use alluvium_functions::{aggregates, date_bin, predict, shortest_path, size_limit, window};
+use alluvium_functions::{
+    aggregates, array_extremes, date_bin, predict, shortest_path, size_limit, window,
+};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::limits::guard;
 use alluvium_sql::names::CATALOG;
@@ -38,6 +40,7 @@ use crate::optimizer::cooperative_join::CooperativeJoins;
 use crate::optimizer::count_distinct::GroupedCountDistinct;
 use crate::optimizer::eager_aggregation::EagerAggregation;
 use crate::optimizer::filter_pushdown::UnambiguousFilterPushdown;
+use crate::optimizer::join_keys::DynamicFilters;
 use crate::optimizer::missing_sorts::MissingSorts;
 use crate::optimizer::topk_pushdown::TopKPushdown;
 use crate::scan::segments::store_url;
@@ -139,6 +142,7 @@ fn build(options: &EngineOptions) -> Result<SessionState, EngineError> {
     datafusion_functions_json::register_all(&mut state)
         .map_err(|error| EngineError::Start(error.into()))?;
     aggregates::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
+    array_extremes::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     predict::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     shortest_path::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
     date_bin::register(&mut state).map_err(|error| EngineError::Start(error.into()))?;
@@ -174,6 +178,9 @@ fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
     let index = rules.iter().position(|rule| rule.name() == FilterPushdown::new().name());
     rules[index.expect("DataFusion has this rule")] = Arc::new(UnambiguousFilterPushdown);
+    let dynamic = FilterPushdown::new_post_optimization();
+    let index = rules.iter().position(|rule| rule.name() == dynamic.name());
+    rules[index.expect("DataFusion has this rule")] = Arc::new(DynamicFilters);
     let index = rules.iter().position(|rule| rule.name() == EnsureCooperative::new().name());
     let index = index.expect("DataFusion has this rule");
     rules.insert(index, Arc::new(TopKPushdown));
@@ -210,7 +217,7 @@ fn config(options: &EngineOptions) -> SessionConfig {
     let all = config.options_mut();
     // TIMESTAMPTZ columns are in UTC, so `now()` and literals compared with them must be too.
     all.execution.time_zone = Some("UTC".into());
-    // Segments have no bloom filters, and probing for them costs one read per column.
+    // Probing for Bloom filters costs one read per column. Scans of indexed streams turn it on.
     all.execution.parquet.bloom_filter_on_read = false;
     // This filter ignores a min or max over an expression, so the bounds of another aggregate
     // would make the scan skip rows that affect the result.

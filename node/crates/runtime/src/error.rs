@@ -107,6 +107,9 @@ pub enum AppendError {
          send them again, or they may be duplicated"
     )]
     InDoubt,
+    /// A partition has split since the batch was routed, and has appended nothing of it.
+    #[error("the stream is gaining partitions; try again")]
+    Split,
     /// The node is stopping.
     #[error("the node is stopping; try again")]
     Stopping,

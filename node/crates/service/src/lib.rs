@@ -19,6 +19,7 @@
 //! 5. [`view`] serves key lookups and subscriptions without SQL.
 //! 6. [`subscription`] follows streams, for subscribers and Kafka consumers.
 //! 7. [`change_log`] writes the changes of views to logs, and follows those.
+//! 8. [`kafka_transaction`] runs the transactions of Kafka's producers.
 #![forbid(unsafe_code)]
 
 pub mod append;
@@ -26,6 +27,7 @@ pub mod auth;
 pub mod change_log;
 pub mod client;
 pub mod connector;
+pub mod kafka_transaction;
 pub mod maintenance;
 pub mod node;
 pub mod query_host;

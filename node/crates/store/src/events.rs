@@ -4,14 +4,15 @@
 //! tail once it has caught up. Seals and merges may run concurrently. The reader finishes an open
 //! file, then looks up the next offset in the current segment list.
 //!
-//! Invariants: batches are contiguous, regardless of seals and merges between calls; every block of
-//! a file is verified as it is read.
+//! Invariants: the ranges of batches are contiguous, regardless of seals and merges between calls;
+//! every block of a file is verified as it is read.
 
 use std::fmt;
 use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
 use alluvium_core::schema::HIDDEN_COLUMNS;
+use alluvium_formats::columns::offsets;
 use alluvium_formats::layout::{Layout, LayoutError};
 use arrow::array::{ArrayRef, Int32Array, Int64Array, RecordBatch, RecordBatchOptions};
 use arrow::compute::concat_batches;
@@ -41,13 +42,40 @@ const BATCH_ROWS: usize = 8_192;
 /// equals that of a few hundred events.
 const GATHERED_ROWS: usize = 1_024;
 
-/// A batch of consecutive events from one partition.
+/// The events of a range of offsets in one partition.
 #[derive(Clone, Debug)]
 pub struct EventBatch {
-    /// The offset of the first event.
+    /// The first offset of the range.
     pub first: Offset,
+    /// The offset after the range.
+    pub end: Offset,
     /// The requested columns.
     pub rows: RecordBatch,
+    /// The offset of each row, if the range may have gaps.
+    offsets: Option<Int64Array>,
+}
+
+impl EventBatch {
+    /// Wraps events with consecutive offsets.
+    #[must_use]
+    pub fn new(first: Offset, rows: RecordBatch) -> EventBatch {
+        EventBatch { first, end: first.advance(rows.num_rows() as u64), rows, offsets: None }
+    }
+
+    /// Returns the runs of consecutive events, each with its first offset. The last one ends with
+    /// the range, and may be empty.
+    #[must_use]
+    pub fn runs(&self) -> Vec<(Offset, RecordBatch)> {
+        let Some(offsets) = &self.offsets else { return vec![(self.first, self.rows.clone())] };
+        let mut runs = Vec::new();
+        let mut row = 0;
+        for run in offsets.values().chunk_by(|one, next| one + 1 == *next) {
+            runs.push((Offset(run[0].cast_unsigned()), self.rows.slice(row, run.len())));
+            row += run.len();
+        }
+        runs.push((self.end, self.rows.slice(0, 0)));
+        runs
+    }
 }
 
 /// A cursor that reads selected columns of a partition from segments and then from the tail.
@@ -66,7 +94,7 @@ pub struct EventReader {
 enum Source {
     /// The partition number.
     Partition,
-    /// The event's offset, which is computed instead of read.
+    /// The event's offset, which is read only where there are gaps.
     Offset,
     /// The column at this index of the segment schema.
     Stored(usize),
@@ -116,43 +144,100 @@ impl EventReader {
         self.next
     }
 
-    /// Returns between one and `rows_max` events, or `None` if the reader has caught up. Blocks on
+    /// Returns up to `rows_max` events, or `None` if the reader has caught up. Blocks on
     /// file I/O.
     ///
     /// # Errors
     /// [`StoreError::Gone`] if retention has deleted the next event, [`StoreError::Corrupt`] if a
     /// file is corrupt. The call can be retried.
     pub fn next(&mut self, rows_max: usize) -> Result<Option<EventBatch>, StoreError> {
+        self.next_before(Offset(u64::MAX), rows_max)
+    }
+
+    /// Like [`EventReader::next`], but stops at `limit`.
+    ///
+    /// # Errors
+    /// As for [`EventReader::next`].
+    pub fn next_before(
+        &mut self,
+        limit: Offset,
+        rows_max: usize,
+    ) -> Result<Option<EventBatch>, StoreError> {
         let view = self.log.view();
         if self.next < view.start {
             return Err(StoreError::Gone { group: self.log.group(), start: view.start });
         }
-        if view.end <= self.next {
+        if view.end.min(limit) <= self.next {
             return Ok(None);
         }
-        let rows_max = rows_max.max(1);
-        let in_open = self.open.as_ref().is_some_and(|open| self.next < open.segment.end);
-        let rows = if in_open || self.next < view.sealed_end {
-            self.sealed_rows(&view, rows_max)?
-        } else {
-            self.open = None;
-            self.tail_rows(&view, rows_max)?
+        let rows_max =
+            rows_max.clamp(1, usize::try_from(limit.since(self.next)).unwrap_or(usize::MAX));
+
+        // Take the segment reader out, so that it is not reused after an error.
+        let mut open = self.open.take().filter(|open| self.next < open.segment.end);
+        if open.is_none() && self.next < view.sealed_end {
+            open = Some(self.open_segment(&view)?);
+        }
+        let events = match open {
+            Some(open) if open.segment.gap_count != 0 => self.sparse_rows(open, limit, rows_max)?,
+            Some(open) => EventBatch::new(self.next, self.sealed_rows(open, rows_max)?),
+            None => self.tail_rows(&view, limit, rows_max)?,
         };
-        let first = self.next;
-        self.next = first.advance(rows.num_rows() as u64);
-        Ok(Some(EventBatch { first, rows }))
+        self.next = events.end;
+        Ok(Some(events))
+    }
+
+    /// Reads from a segment that has gaps.
+    fn sparse_rows(
+        &mut self,
+        mut open: OpenSegment,
+        limit: Offset,
+        rows_max: usize,
+    ) -> Result<EventBatch, StoreError> {
+        let limit = limit.min(open.segment.end);
+        let rows = loop {
+            let Some(rows) = open.rest.take().map(Ok).or_else(|| open.reader.next()) else {
+                let none = RecordBatch::new_empty(Arc::clone(&self.columns));
+                let offsets = Some(Int64Array::new_null(0));
+                return Ok(EventBatch { first: self.next, end: limit, rows: none, offsets });
+            };
+            let rows = rows.map_err(|error| open.segment.corrupt(&error.to_string()))?;
+            let rows = offsets::within(&rows, self.next..open.segment.end);
+            if rows.num_rows() != 0 {
+                break rows;
+            }
+        };
+        let last = offsets::of(&rows).value(rows.num_rows() - 1).cast_unsigned();
+        let events = self.leading(&open.found, &rows, limit.min(Offset(last + 1)), rows_max)?;
+        open.rest = Some(rows);
+        self.open = (events.end < open.segment.end).then_some(open);
+        Ok(events)
+    }
+
+    /// Returns the next events among `stored`, which has all those before `limit`.
+    fn leading(
+        &self,
+        found: &Schema,
+        stored: &RecordBatch,
+        limit: Offset,
+        rows_max: usize,
+    ) -> Result<EventBatch, StoreError> {
+        let stored = offsets::within(stored, self.next..limit);
+        let count = stored.num_rows().min(rows_max);
+        let all = offsets::of(&stored);
+        let end = all.values().get(count).map_or(limit, |next| Offset(next.cast_unsigned()));
+        let offsets = all.slice(0, count);
+        let column = |index| stored.column(index).slice(0, count);
+        let rows = self.shape(found, column, || offsets.clone(), count);
+        let rows = rows.map_err(|error| self.log.rows_error(error.to_string()))?;
+        Ok(EventBatch { first: self.next, end, rows, offsets: Some(offsets) })
     }
 
     fn sealed_rows(
         &mut self,
-        view: &PartitionView,
+        mut open: OpenSegment,
         rows_max: usize,
     ) -> Result<RecordBatch, StoreError> {
-        // Take the segment reader out, so that it is not reused after an error.
-        let mut open = match self.open.take() {
-            Some(open) if self.next < open.segment.end => open,
-            Some(_) | None => self.open_segment(view)?,
-        };
         let rows = match open.rest.take() {
             Some(rest) => rest,
             None => open.read()?,
@@ -165,8 +250,12 @@ impl EventReader {
         if taken < rows.num_rows() {
             open.rest = Some(rows.slice(taken, rows.num_rows() - taken));
         }
-        let shaped =
-            self.shape(&open.found, |index| rows.column(index).slice(0, taken), self.next, taken);
+        let shaped = self.shape(
+            &open.found,
+            |index| rows.column(index).slice(0, taken),
+            || consecutive(self.next, taken),
+            taken,
+        );
         let shaped = shaped.map_err(|error| match error {
             LayoutError::Arrow(error) => open.segment.corrupt(&error.to_string()),
             outdated => self.log.rows_error(outdated.to_string()),
@@ -189,16 +278,22 @@ impl EventReader {
         let footer = segment.metadata(&mut file)?;
         let all = schema::of_file(&footer, &self.layout)
             .map_err(|error| segment.corrupt(&error.to_string()))?;
+        let has_gaps = segment.gap_count != 0;
+        let is_read = |name: &str| self.reads(name) || has_gaps && name == OFFSET;
         let roots: Vec<usize> =
-            (0..all.fields().len()).filter(|&root| self.reads(all.field(root).name())).collect();
+            (0..all.fields().len()).filter(|&root| is_read(all.field(root).name())).collect();
         let found = Arc::new(all.project(&roots).expect("the roots are columns of the file"));
         let options = ArrowReaderOptions::new().with_schema(self.read_schema(&all));
         let reader = ArrowReaderMetadata::try_new(footer, options)
             .map_err(|error| error.to_string())
             .and_then(|metadata| {
                 let parquet = metadata.metadata();
-                check_offsets(parquet, &segment)?;
-                let (groups, skipped) = row_groups(parquet, skipped);
+                let (groups, skipped) = if has_gaps {
+                    (row_groups_from(parquet, &segment, self.next)?, 0)
+                } else {
+                    check_offsets(parquet, &segment)?;
+                    row_groups(parquet, skipped)
+                };
 
                 let mask = ProjectionMask::roots(metadata.parquet_schema(), roots);
                 ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata)
@@ -233,14 +328,23 @@ impl EventReader {
         Arc::new(Schema::new_with_metadata(fields, file.metadata().clone()))
     }
 
-    fn tail_rows(&self, view: &PartitionView, rows_max: usize) -> Result<RecordBatch, StoreError> {
+    fn tail_rows(
+        &self,
+        view: &PartitionView,
+        limit: Offset,
+        rows_max: usize,
+    ) -> Result<EventBatch, StoreError> {
         // Search backwards, since a reader that has caught up is near the end.
         let behind = view.tail.iter().rev().take_while(|batch| self.next < batch.end()).count();
         let batches = view.tail.iter().skip(view.tail.len() - behind);
         let mut gathered = Vec::new();
         let mut row_count = 0;
         for batch in batches {
-            if GATHERED_ROWS.min(rows_max) <= row_count {
+            if batch.has_gaps() && gathered.is_empty() {
+                let limit = limit.min(batch.end());
+                return self.leading(batch.rows.schema_ref(), &batch.rows, limit, rows_max);
+            }
+            if batch.has_gaps() || GATHERED_ROWS.min(rows_max) <= row_count {
                 break;
             }
             let start = self.next.advance(row_count as u64);
@@ -251,9 +355,10 @@ impl EventReader {
             gathered.push(rows);
         }
         if gathered.len() == 1 {
-            return Ok(gathered.remove(0));
+            return Ok(EventBatch::new(self.next, gathered.remove(0)));
         }
         concat_batches(&self.columns, &gathered)
+            .map(|rows| EventBatch::new(self.next, rows))
             .map_err(|error| self.log.rows_error(error.to_string()))
     }
 
@@ -266,7 +371,7 @@ impl EventReader {
         let skipped = usize::try_from(start.since(batch.first)).expect("it is inside the batch");
         let row_count = (batch.rows.num_rows() - skipped).min(rows_max);
         let column = |index| batch.scan_column(index, skipped, row_count);
-        self.shape(batch.rows.schema_ref(), column, start, row_count)
+        self.shape(batch.rows.schema_ref(), column, || consecutive(start, row_count), row_count)
     }
 
     /// Builds the requested columns. `stored` returns a column of events that have the schema
@@ -275,7 +380,7 @@ impl EventReader {
         &self,
         found: &Schema,
         stored: impl Fn(usize) -> ArrayRef,
-        first: Offset,
+        offsets: impl Fn() -> Int64Array,
         row_count: usize,
     ) -> Result<RecordBatch, LayoutError> {
         let mut columns = Vec::with_capacity(self.sources.len());
@@ -286,10 +391,7 @@ impl EventReader {
                     let number = number.expect("a stream has few partitions");
                     Arc::new(Int32Array::from_value(number, row_count))
                 }
-                Source::Offset => {
-                    let first = i64::try_from(first.0).expect("no partition holds 2^63 events");
-                    Arc::new(Int64Array::from_iter_values((first..).take(row_count)))
-                }
+                Source::Offset => Arc::new(offsets()),
                 Source::Stored(index) => {
                     let values = self.layout.locate(index, found)?.map(&stored);
                     self.layout.values(index, values.as_ref(), row_count, field.data_type())?
@@ -314,13 +416,40 @@ impl OpenSegment {
     }
 }
 
+fn consecutive(first: Offset, count: usize) -> Int64Array {
+    let first = i64::try_from(first.0).expect("no partition holds 2^63 events");
+    Int64Array::from_iter_values((first..).take(count))
+}
+
+fn offset_leaf(parquet: &ParquetMetaData) -> Result<usize, &'static str> {
+    let leaves = parquet.file_metadata().schema_descr().columns();
+    leaves.iter().position(|leaf| leaf.path().parts() == [OFFSET]).ok_or("it has no offsets")
+}
+
+/// Returns the row groups of a segment with gaps that may have events from `next` on.
+fn row_groups_from(
+    parquet: &ParquetMetaData,
+    segment: &Segment,
+    next: Offset,
+) -> Result<Vec<usize>, &'static str> {
+    if parquet.file_metadata().num_rows().cast_unsigned() != segment.event_count() {
+        return Err("its number of rows is not that in the manifest");
+    }
+    let leaf = offset_leaf(parquet)?;
+    let is_earlier = |index: &usize| match parquet.row_group(*index).column(leaf).statistics() {
+        Some(Statistics::Int64(found)) => {
+            found.max_opt().is_some_and(|max| max.cast_unsigned() < next.0)
+        }
+        _ => false,
+    };
+    Ok((0..parquet.num_row_groups()).skip_while(is_earlier).collect())
+}
+
 /// Checks the footer against the manifest: there must be one row per event, and each row group must
 /// have the expected first and last offset. Contiguity in between was checked when the file was
 /// written, and the checksum shows that the file is unchanged.
 fn check_offsets(parquet: &ParquetMetaData, segment: &Segment) -> Result<(), String> {
-    let leaves = parquet.file_metadata().schema_descr().columns();
-    let leaf = leaves.iter().position(|leaf| leaf.path().parts() == [OFFSET]);
-    let leaf = leaf.ok_or("it has no offsets")?;
+    let leaf = offset_leaf(parquet)?;
     let mut next = segment.first;
     for group in parquet.row_groups() {
         let row_count = u64::try_from(group.num_rows()).map_err(|error| error.to_string())?;

@@ -34,16 +34,19 @@ pub(crate) fn written(dir: &Path) -> Segment {
     ];
     let rows = RecordBatch::try_from_iter(columns).unwrap();
     let path = dir.join(file_name(SegmentId(1)));
-    let mut encoder = Encoder::create(GROUP, &path, rows.schema_ref(), Box::new(|_| true)).unwrap();
+    let mut encoder =
+        Encoder::with_schema(GROUP, &path, rows.schema_ref(), &[], Box::new(|_| true)).unwrap();
     encoder.write(&rows).unwrap();
     segment(path, encoder.finish().unwrap())
 }
 
 /// Describes a file of three events as a segment.
 pub(crate) fn segment(path: PathBuf, content: Content) -> Segment {
-    let Content { file_bytes, checksums, blocks, columns } = content;
+    let Content { file_bytes, checksums, blocks, columns, .. } = content;
     let health = Health::new(GroupId(1), path.clone());
     Segment {
+        gap_count: 0,
+        compaction: Default::default(),
         group: GROUP,
         id: SegmentId(1),
         first: Offset(4),

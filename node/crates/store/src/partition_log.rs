@@ -4,14 +4,15 @@
 //! [`PartitionView`]. The segment threads replace the ranges that they seal or merge, and a
 //! snapshot from the leader replaces everything.
 //!
-//! Invariants: offsets are contiguous from the first segment up to `end`; each offset occurs
-//! exactly once in a [`PartitionView`]; `sealed_end` never decreases; retention does not delete
+//! Invariants: the segments and the tail cover all offsets up to `end`; each offset occurs
+//! at most once in a [`PartitionView`]; `sealed_end` never decreases; retention does not delete
 //! events that a materialized view holds.
 
 mod load;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -69,6 +70,8 @@ pub struct PartitionLog {
     view: ArcSwap<PartitionView>,
     state: Mutex<State>,
     timeline: Mutex<Timeline>,
+    /// Held by a merge or a compaction.
+    pub(crate) rewriting: Mutex<()>,
     /// Raised by a segment that is found damaged, so that intact partitions need no search.
     suspect: Arc<AtomicBool>,
 }
@@ -140,6 +143,7 @@ impl PartitionLog {
             view: ArcSwap::from_pointee(state.view()),
             state: Mutex::new(state),
             timeline: Mutex::default(),
+            rewriting: Mutex::default(),
             suspect,
             shared: Arc::clone(shared),
         })
@@ -213,18 +217,32 @@ impl PartitionLog {
         appended_at: Time,
         rows: RecordBatch,
     ) -> Result<(), StoreError> {
-        if rows.num_rows() == 0 {
+        self.append_covering(first..first.advance(rows.num_rows() as u64), appended_at, rows)
+    }
+
+    /// Like [`PartitionLog::append`], for events that may leave gaps in a range of offsets.
+    ///
+    /// # Errors
+    /// As for [`PartitionLog::append`].
+    pub fn append_covering(
+        &self,
+        range: Range<Offset>,
+        appended_at: Time,
+        rows: RecordBatch,
+    ) -> Result<(), StoreError> {
+        let first = range.start;
+        if range.is_empty() {
             return Ok(());
         }
         self.check_schema(&rows)?;
-        let mut batch = TailBatch::new(first, appended_at, rows);
+        let mut batch = TailBatch::covering(range, appended_at, rows);
         let mut state = self.state.lock();
         if batch.end() <= state.sealed_end {
             return Ok(());
         }
         if first < state.sealed_end && state.end == state.sealed_end {
             let rows = batch.slice(state.end, batch.end()).expect("it ends after the tail");
-            batch = TailBatch::new(state.end, appended_at, rows);
+            batch = TailBatch::covering(state.end..batch.end(), appended_at, rows);
         }
         if batch.first != state.end {
             let reason = format!("they start at {}, the log ends at {}", batch.first, state.end);
@@ -277,6 +295,12 @@ impl PartitionLog {
     #[must_use]
     pub fn held(&self) -> Option<Offset> {
         self.state.lock().held()
+    }
+
+    /// Returns the first offset that a fold still needs, once it has started.
+    #[must_use]
+    pub fn held_by(&self, view: ViewId) -> Option<Offset> {
+        self.state.lock().holds.get(&view).copied()
     }
 
     /// Publishes an installed snapshot to readers: its segments and an empty tail. Existing

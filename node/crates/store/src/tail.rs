@@ -7,10 +7,12 @@
 //! Appending 20,000 single events per second costs a few percent of a core.
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::time::Time;
+use alluvium_formats::columns::offsets;
 use alluvium_formats::layout::{Layout, LayoutError, version_of};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryViewArray, RecordBatch, StringViewArray};
 use arrow::compute::concat_batches;
@@ -33,10 +35,11 @@ const LAST_CLASS_ROWS: usize = 64;
 /// whenever a chunk fills up.
 const CHUNK_BATCHES: usize = 16;
 
-/// A batch of consecutive events in the segment schema of one version of their stream.
+/// The events of a range of offsets, in the segment schema of one version of their stream.
 pub struct TailBatch {
-    /// Offset of the first row.
+    /// The first offset of the range. In a mirror, some offsets have no row.
     pub first: Offset,
+    end: Offset,
     /// The append time of the oldest row.
     pub appended_at: Time,
     /// The rows.
@@ -81,15 +84,30 @@ impl TailBatch {
     /// Wraps rows that are in the segment schema.
     #[must_use]
     pub fn new(first: Offset, appended_at: Time, rows: RecordBatch) -> TailBatch {
-        let bytes = rows_bytes(&rows);
-        let (scan, scan_columns) = (OnceLock::new(), OnceLock::new());
-        TailBatch { first, appended_at, rows, scan, bytes, scan_columns }
+        TailBatch::covering(first..first.advance(rows.num_rows() as u64), appended_at, rows)
     }
 
-    /// Returns the offset after the last row.
+    /// Like [`TailBatch::new`], for rows that may leave gaps in a range.
+    pub(crate) fn covering(
+        range: Range<Offset>,
+        appended_at: Time,
+        rows: RecordBatch,
+    ) -> TailBatch {
+        let Range { start: first, end } = range;
+        let bytes = rows_bytes(&rows);
+        let (scan, scan_columns) = (OnceLock::new(), OnceLock::new());
+        TailBatch { first, end, appended_at, rows, scan, bytes, scan_columns }
+    }
+
+    /// Returns the offset after the range.
     #[must_use]
     pub fn end(&self) -> Offset {
-        self.first.advance(self.rows.num_rows() as u64)
+        self.end
+    }
+
+    /// Returns true if some offset of the range has no row.
+    pub(crate) fn has_gaps(&self) -> bool {
+        self.end.since(self.first) != self.rows.num_rows() as u64
     }
 
     /// Returns the rows in the scan schema of `layout`. The conversion is usually cached.
@@ -112,6 +130,9 @@ impl TailBatch {
         let (start, end) = (self.first.max(start), self.end().min(end));
         if end <= start {
             return None;
+        }
+        if self.has_gaps() {
+            return Some(offsets::within(&self.rows, start..end));
         }
         let skipped = usize::try_from(start.since(self.first)).expect("inside the batch");
         let kept = usize::try_from(end.since(start)).expect("inside the batch");
@@ -203,7 +224,7 @@ impl TailBuilder {
             }
             let batch = if batch.first < start {
                 let rows = batch.slice(start, batch.end()).expect("it ends after the start");
-                Arc::new(TailBatch::new(start, batch.appended_at, rows))
+                Arc::new(TailBatch::covering(start..batch.end, batch.appended_at, rows))
             } else {
                 Arc::clone(batch)
             };
@@ -261,7 +282,7 @@ impl TailBuilder {
             return false;
         };
         let appended_at = parts.iter().map(|part| part.appended_at).min().unwrap_or_default();
-        let merged = TailBatch::new(parts[0].first, appended_at, rows);
+        let merged = TailBatch::covering(parts[0].first..parts[count - 1].end, appended_at, rows);
         self.bytes = self.bytes - parts.iter().map(|part| part.bytes).sum::<u64>() + merged.bytes;
         self.open.truncate(at);
         self.open.push(Arc::new(merged));

@@ -101,7 +101,10 @@ def split(script: str) -> list[str]:
 def is_read(text: str) -> bool:
     """Returns true for a statement that changes nothing, and so can be repeated."""
     words = (token for kind, token in _tokens(text) if kind != "comment" and not token.isspace())
-    return next(words, "").upper() in _READS
+    first = next(words, "").upper()
+    if first == "WITH":
+        return not any(word.upper() in {"INSERT", "UPDATE", "DELETE"} for word in words)
+    return first in _READS
 
 
 def _tokens(text: str) -> Iterator[tuple[str | None, str]]:

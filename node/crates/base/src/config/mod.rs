@@ -47,6 +47,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The node's name.
     pub name: String,
+    /// False if no flag, variable or file sets the name.
+    pub is_name_configured: bool,
     /// The cluster's name, if configured.
     pub cluster_name: Option<String>,
     /// The address for gRPC clients. Port 0 picks a free port.

@@ -28,6 +28,7 @@ pub(super) fn check(settings: &Settings) -> Result<Config, ConfigError> {
             .parse("data_dir", parse_path)?
             .unwrap_or_else(|| default("data_dir").into()),
         name: settings.parse("name", parse_name)?.unwrap_or_else(|| default("name").into()),
+        is_name_configured: settings.values.contains_key("name"),
         cluster_name: settings.parse("cluster_name", parse_name)?,
         listen: listen("listen")?,
         peer_listen: listen("peer_listen")?,

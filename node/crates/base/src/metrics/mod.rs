@@ -91,6 +91,7 @@ pub struct Metrics {
     events_applied: Counter,
     queries: Family<OutcomeLabels, Counter>,
     query_seconds: Histogram,
+    point_statements: Counter,
     seals_failed: Counter,
     events_folded: Counter,
     audit_lost: Counter,
@@ -165,6 +166,10 @@ pub struct Gauges {
     pub dataflow_lag_seconds: Gauge,
     /// Views and tables that are parked in at least one partition or shard on this node.
     pub views_parked: Gauge,
+    /// The rows of tables that this node stores.
+    pub table_rows: Gauge,
+    /// Their size with that of their indexes, before compression.
+    pub table_bytes: Gauge,
 }
 
 impl fmt::Debug for Metrics {
@@ -195,6 +200,7 @@ impl Metrics {
             events_applied: Counter::default(),
             queries: Family::default(),
             query_seconds: latencies(),
+            point_statements: Counter::default(),
             seals_failed: Counter::default(),
             events_folded: Counter::default(),
 
@@ -235,6 +241,11 @@ impl Metrics {
             self.events_applied.clone(),
         );
         registry.register("queries", "Completed statements, by outcome", self.queries.clone());
+        registry.register(
+            "point_statements",
+            "Statements that a point plan has completed",
+            self.point_statements.clone(),
+        );
         let query_seconds = self.query_seconds.clone();
         registry.register_with_unit(
             "query_latency",
@@ -345,6 +356,9 @@ impl Metrics {
         registry.register("view_lag_events", help, gauges.view_lag_events.clone());
         let help = "Views and tables parked on this node";
         registry.register("views_parked", help, gauges.views_parked.clone());
+        registry.register("table_rows", "Rows of tables on this node", gauges.table_rows.clone());
+        let help = "Size of the rows of tables on this node, before compression";
+        registry.register("table_bytes", help, gauges.table_bytes.clone());
     }
 
     /// Sets the seconds until each certificate expires, by file.
@@ -414,6 +428,11 @@ impl Metrics {
     pub fn query_completed(&self, ok: bool, took: Duration) {
         self.queries.get_or_create(&outcome(ok)).inc();
         self.query_seconds.observe(took.as_secs_f64());
+    }
+
+    /// Records a statement that a point plan has completed.
+    pub fn point_statement_completed(&self) {
+        self.point_statements.inc();
     }
 
     /// Records a failure to seal a tail.

@@ -8,6 +8,7 @@
 
 mod cloud;
 mod create;
+mod detach;
 mod disk;
 pub mod folder;
 mod history;

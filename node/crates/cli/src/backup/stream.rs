@@ -2,6 +2,7 @@
 //!
 //! The events form one sequence, partition after partition, and are appended by a producer that is
 //! named after the backup and the stream. A batch's position is the number of events up to its end.
+//! A file with gaps leaves its first positions unused.
 //! Batches depend only on the files, so a repeated run continues where the last one stopped.
 
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use alluvium_core::schema::{DeletedEvents, OffsetSet};
 use arrow::compute::filter_record_batch;
 
 use alluvium_core::stream::StreamDefinition;
-use alluvium_formats::columns::log_schema;
+use alluvium_formats::columns::{log_schema, offsets};
 use alluvium_formats::layout::Layout;
 use alluvium_formats::sql::ddl;
 use arrow::datatypes::SchemaRef;
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::RestoreArgs;
+use super::detach::detach;
 use super::folder::Folder;
 use super::manifest::{FileEntry, Manifest, StreamEntry};
 use crate::error::{CliError, say_notice};
@@ -47,9 +49,9 @@ pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<M
     let target = args.new_name.as_deref().unwrap_or(name);
     check_table_name(target).map_err(|error| CliError::Usage(error.to_string()))?;
     let folder = Folder::open(&args.folder).await?;
-    let manifest = folder.choose(args.backup.as_deref()).await?;
+    let mut manifest = folder.choose(args.backup.as_deref()).await?;
     let catalog = manifest.catalog()?;
-    let entry = manifest.streams.iter().find(|stream| stream.name == name);
+    let entry = manifest.streams.iter_mut().find(|stream| stream.name == name);
     let Some((entry, stream)) = entry.zip(catalog.streams().get(name)) else {
         return Err(CliError::Failed(format!(
             "{} has no stream \"{name}\"; `alluvium backup list -o json` shows its streams",
@@ -62,17 +64,28 @@ pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<M
              whole backup into a data directory, and copy the table's rows from there"
         )));
     }
-    let definition = StreamDefinition { name: target.into(), ..stream.definition.clone() };
+    // A log can still have the records that Kafka's DeleteRecords has deleted.
+    for (number, partition) in (0..).zip(&mut entry.partitions) {
+        let deleted_end = catalog.holds().cleanup(stream.id, PartitionNumber(number)).start.0;
+        partition.start = partition.start.max(deleted_end.min(partition.end));
+    }
+    let mut definition = StreamDefinition { name: target.into(), ..stream.definition.clone() };
+    if target != name {
+        // The original may still have the topic.
+        definition.schema.forget_topic_name();
+    }
+    let sequences = detach(&mut definition, catalog.sequences());
     let client = args.connect.connect().await?;
     let hash = |name: &str| format!("{:08x}", crc32fast::hash(name.as_bytes()));
     // With its schema, a name may be too long for the name of a producer.
     let source = if name.len() <= NAME_BYTES_MAX { name.to_owned() } else { hash(name) };
     let producer = format!("restore:{}:{source}:{}", manifest.id, hash(target));
-    let session = open(&client, &definition, &producer).await?;
+    let session = open(&client, &definition, &sequences, &producer).await?;
     let appender = Appender::new(&client, target, session).sending_parts();
     let (schema, layout) =
         (log_schema(&definition.schema), Arc::new(Layout::new(&definition.schema)));
-    let mut run = Run { folder: &folder, schema, layout, decode, appender, session };
+    let may_have_gaps = definition.schema.is_raw() || definition.schema.version() != 0;
+    let mut run = Run { folder: &folder, schema, layout, may_have_gaps, decode, appender, session };
     run.append_all(entry, definition.schema.deleted()).await?;
     Ok(manifest)
 }
@@ -111,12 +124,16 @@ pub(super) fn report(
 async fn open(
     client: &Client,
     definition: &StreamDefinition,
+    after_creation: &[String],
     producer: &str,
 ) -> Result<ProducerLife, CliError> {
     let name = &definition.name;
     let listed = format!("SELECT 1 FROM system.streams WHERE name = '{name}'");
     if execute(client, &listed).await?.row_count == 0 {
         execute(client, &ddl::create_stream(definition)).await?;
+        for statement in after_creation {
+            execute(client, statement).await?;
+        }
         return Ok(client.open_producer(producer, name).await?);
     }
     let (partitions, retention) =
@@ -155,6 +172,8 @@ struct Run<'a> {
     /// The stream's log schema.
     schema: SchemaRef,
     layout: Arc<Layout>,
+    /// True if the stream may have been a raw one, whose files can lack offsets.
+    may_have_gaps: bool,
     decode: Decode,
     appender: Appender,
     /// The producer's session, advanced with each batch that is sent.
@@ -173,7 +192,7 @@ impl Run<'_> {
             for file in &partition.files {
                 end += kept(&deleted, file.first.max(partition.start), file.end);
                 if self.session.position < end {
-                    self.append_file(file, &deleted, end).await?;
+                    self.append_file(file, Offset(partition.start), &deleted, end).await?;
                 }
             }
         }
@@ -187,6 +206,7 @@ impl Run<'_> {
     async fn append_file(
         &mut self,
         file: &FileEntry,
+        start: Offset,
         deleted: &OffsetSet,
         end: u64,
     ) -> Result<(), CliError> {
@@ -194,22 +214,31 @@ impl Run<'_> {
         while let Some(piece) = reader.next().await? {
             contents.extend_from_slice(&piece);
         }
-        let events = (self.decode)(contents.into(), Arc::clone(&self.layout))
-            .map_err(|reason| unreadable(file, &reason))?;
-        let mut batches = Batches::new(
-            FileEvents {
+        let contents = Bytes::from(contents);
+        let open = || {
+            let events = (self.decode)(contents.clone(), Arc::clone(&self.layout))
+                .map_err(|reason| unreadable(file, &reason))?;
+            Ok::<_, CliError>(FileEvents {
                 file,
                 events,
                 deleted,
-                next: Offset(file.first),
+                start,
                 schema: SchemaRef::clone(&self.schema),
-            },
-            BATCH_ROWS,
-            false,
-        );
-        let skipped = kept(deleted, file.first, file.end) - (end - self.session.position);
+            })
+        };
+        let mut count = kept(deleted, file.first.max(start.0), file.end);
+        if self.may_have_gaps {
+            let mut events = open()?;
+            count = 0;
+            while let Some(rows) = events.next()? {
+                count += rows.num_rows() as u64;
+            }
+        }
+        let mut batches = Batches::new(open()?, BATCH_ROWS, false);
+        self.session.position = self.session.position.max(end.saturating_sub(count));
+        let skipped = count - (end - self.session.position);
         batches.skip(skipped)?;
-        if let Some(next) = self.session.next_position.take() {
+        if let Some(next) = self.session.next_position.take_if(|_| count != 0) {
             batches.end_next_at(skipped + next.saturating_sub(self.session.position));
         }
         while let Some(encoded) = batches.next_batch()? {
@@ -231,8 +260,8 @@ struct FileEvents<'a> {
     file: &'a FileEntry,
     events: Events,
     deleted: &'a OffsetSet,
-    /// The offset of the next event.
-    next: Offset,
+    /// The first offset that retention has left.
+    start: Offset,
     /// The stream's log schema.
     schema: SchemaRef,
 }
@@ -243,11 +272,11 @@ impl RowSource for FileEvents<'_> {
             self.events.next().transpose().map_err(|reason| unreadable(self.file, &reason))?;
         // The hidden columns follow the stream's own, which have their stored names.
         let own = |rows: RecordBatch| {
+            let rows = offsets::within(&rows, self.start..Offset(self.file.end));
+            let kept = self.deleted.lacks_each(offsets::of(&rows).values());
             let columns = rows.columns()[..self.schema.fields().len()].to_vec();
-            let first = self.next;
-            self.next = first.advance(rows.num_rows() as u64);
             let rows = RecordBatch::try_new(SchemaRef::clone(&self.schema), columns)?;
-            filter_record_batch(&rows, &self.deleted.mask_of_others(first..self.next).into())
+            filter_record_batch(&rows, &kept.into())
         };
         rows.map(own).transpose().map_err(|error| unreadable(self.file, &error.to_string()))
     }
@@ -255,7 +284,8 @@ impl RowSource for FileEvents<'_> {
 
 /// Returns the number of events in `first..end` that were not deleted.
 fn kept(deleted: &OffsetSet, first: u64, end: u64) -> u64 {
-    end.saturating_sub(first) - deleted.count(Offset(first)..Offset(end))
+    let first = first.min(end);
+    end - first - deleted.count(Offset(first)..Offset(end))
 }
 
 fn unreadable(file: &FileEntry, reason: &str) -> CliError {

@@ -1,7 +1,8 @@
 //! The client side of `alluvium demo`: creates a stream and its views, and appends sample events.
 //!
-//! The binary runs the temporary node.
+//! The binary runs the temporary node. [`application`] runs the demos that have a name.
 
+pub mod application;
 mod trips;
 
 use std::convert::Infallible;
@@ -30,6 +31,8 @@ const APPEND_INTERVAL: Duration = Duration::from_millis(250);
 /// Arguments of `alluvium demo`.
 #[derive(Clone, Debug, Args)]
 pub struct DemoArgs {
+    /// Run this application on three nodes, and serve its page
+    pub application: Option<application::Application>,
     /// Stop after this time, such as 30s or 5m [default: run until Ctrl-C]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     pub duration: Option<Duration>,

@@ -108,6 +108,7 @@ impl ColumnRow {
             epoch_unit: self.epoch_unit.as_deref().and_then(EpochUnit::from_name),
             former_names: self.former_names.unwrap_or_default(),
             is_key: self.role.is_some_and(|role| role.contains("primary key")),
+            ..ColumnOptions::default()
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The settings, error reports and broker checks that [`super::Reader`] and [`super::Writer`]
 //! share.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +10,7 @@ use parking_lot::Mutex;
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::ConsumerContext;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
-use rdkafka::{ClientConfig, ClientContext};
+use rdkafka::{ClientConfig, ClientContext, Statistics};
 
 use super::Registry;
 use crate::guard::Guard;
@@ -162,11 +163,13 @@ pub(super) async fn config(guard: &Guard, settings: &Settings) -> Result<ClientC
 pub(super) struct Reports {
     server: String,
     last: Arc<Mutex<String>>,
+    /// By partition, an end up to which the consumer has polled all records.
+    pub(super) ends: Arc<Mutex<BTreeMap<i32, i64>>>,
 }
 
 impl Reports {
     pub(super) fn new(settings: &Settings) -> Reports {
-        Reports { server: settings.name.clone(), last: Arc::default() }
+        Reports { server: settings.name.clone(), last: Arc::default(), ends: Arc::default() }
     }
 
     pub(super) fn error(&self, error: &KafkaError) -> ConnectorError {
@@ -185,6 +188,13 @@ impl Reports {
 impl ClientContext for Reports {
     fn log(&self, _: RDKafkaLogLevel, facility: &str, message: &str) {
         tracing::debug!(server = self.server, facility, message, "librdkafka");
+    }
+
+    fn stats(&self, statistics: Statistics) {
+        // A poll tells that a partition has ended, but only the statistics tell at which offset.
+        let partitions = statistics.topics.values().flat_map(|topic| topic.partitions.values());
+        let polled = partitions.filter(|it| it.fetchq_cnt == 0 && 0 <= it.eof_offset);
+        self.ends.lock().extend(polled.map(|it| (it.partition, it.eof_offset)));
     }
 
     fn error(&self, error: KafkaError, reason: &str) {

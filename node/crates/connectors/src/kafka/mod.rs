@@ -4,21 +4,26 @@
 //! turns JSON, Avro, Protobuf and Debezium into rows. The node's own Kafka listener uses the
 //! same conversions as a source.
 
+mod admin;
 mod client;
 mod decode;
 mod native;
 mod options;
 pub mod raw;
 mod reader;
+mod record_writer;
+mod transactional_writer;
 mod writer;
 
 use alluvium_formats::rows::BadRow;
 use bytes::Bytes;
 
 pub(crate) use self::client::{OPTIONS, check_settings};
-pub use self::decode::{Decoded, Reading, Registry, decode};
-pub use self::options::{ConsumeOptions, Format, check_topic, offsets_text};
-pub use self::reader::{Polled, Reader};
+pub use self::decode::{Decoded, Reading, Registry, decode, is_unchanged, resolve_unchanged};
+pub use self::options::{ConsumeOptions, Format, Start, check_topic, offsets_text, parse_offsets};
+pub use self::reader::{Isolation, Polled, Reader};
+pub use self::record_writer::RecordWriter;
+pub use self::transactional_writer::{Delivery, TransactionalWriter};
 pub use self::writer::Writer;
 
 /// The most bytes of a record that its dead letter shows. In hex they fill half a batch.

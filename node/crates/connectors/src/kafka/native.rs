@@ -1,4 +1,8 @@
 //! The calls of librdkafka for which `rdkafka` has no usable wrapper.
+//!
+//! In `rdkafka` 0.40, every accessor of a header unwraps its name as UTF-8, so catching the panic
+//! would still lose the header. Neither its metadata nor its admin client has the id of a topic,
+//! and a Metadata request of our own would need a second client with TLS and SASL.
 
 use std::ffi::{CStr, CString};
 use std::ptr::{null, null_mut};

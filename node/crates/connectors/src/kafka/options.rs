@@ -1,6 +1,7 @@
 //! The options of a source that reads a topic.
 
 use std::collections::BTreeMap;
+use std::num::NonZero;
 
 use alluvium_core::foreign::Options;
 use alluvium_core::schema::StreamSchema;
@@ -26,8 +27,19 @@ pub struct ConsumeOptions {
     pub format: Option<Format>,
     /// True if values are said to be Avro or Protobuf, which need a schema registry.
     pub needs_registry: bool,
-    /// True if the records that exist when the source is created are left out.
-    pub starts_at_end: bool,
+    /// The records with which the source begins.
+    pub start: Start,
+    /// True if records keep their partitions and offsets.
+    pub is_mirror: bool,
+    /// The number of local partitions to which those of the topic are assigned in turn.
+    pub partitions: Option<u32>,
+}
+
+/// The option `start` of a source, or of a sink of records.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Start {
+    /// True if the records that exist at its creation are left out.
+    pub is_at_end: bool,
     /// The first offset by partition. Other partitions are read from their start.
     pub offsets: BTreeMap<i32, i64>,
 }
@@ -43,7 +55,6 @@ impl Format {
 impl ConsumeOptions {
     /// Takes these options out of `options`.
     pub(crate) fn take(options: &mut Options) -> Result<ConsumeOptions> {
-        let invalid = |reason: &str| ConnectorError::Invalid(reason.into());
         let name = options.remove("format").map(|name| name.to_ascii_lowercase());
         let format = match name.as_deref() {
             None => None,
@@ -52,7 +63,32 @@ impl ConsumeOptions {
             Some("debezium") => Some(Format::Debezium),
             Some(_) => return Err(invalid("format takes json, avro, protobuf, debezium or raw")),
         };
-        let (starts_at_end, offsets) = match options.remove("start").as_deref() {
+        let needs_registry = matches!(name.as_deref(), Some("avro" | "protobuf"));
+        let start = Start::take(options)?;
+        let partitions =
+            options.remove("partitions").map(|count| count.parse().map(NonZero::<u32>::get));
+        let partitions =
+            partitions.transpose().map_err(|_| invalid("partitions takes a number from 1 on"))?;
+        let is_mirror = match options.remove("mode").as_deref() {
+            None | Some("append") => false,
+            Some("mirror") => true,
+            Some(_) => return Err(invalid("mode takes append or mirror")),
+        };
+        if is_mirror && (partitions.is_some() || format.is_some_and(|format| format != Format::Raw))
+        {
+            return Err(invalid(
+                "a mirror copies records as they are; leave out format and partitions",
+            ));
+        }
+        let format = if is_mirror { Some(Format::Raw) } else { format };
+        Ok(ConsumeOptions { format, needs_registry, start, is_mirror, partitions })
+    }
+}
+
+impl Start {
+    /// Takes the option out of `options`.
+    pub(crate) fn take(options: &mut Options) -> Result<Start> {
+        let (is_at_end, offsets) = match options.remove("start").as_deref() {
             None | Some("earliest") => (false, Some(BTreeMap::new())),
             Some("latest") => (true, Some(BTreeMap::new())),
             Some(offsets) => (false, parse_offsets(offsets)),
@@ -60,12 +96,17 @@ impl ConsumeOptions {
         let offsets = offsets.ok_or_else(|| {
             invalid("start takes earliest, latest, or offsets by partition such as '0:41230,1:7'")
         })?;
-        let needs_registry = matches!(name.as_deref(), Some("avro" | "protobuf"));
-        Ok(ConsumeOptions { format, needs_registry, starts_at_end, offsets })
+        Ok(Start { is_at_end, offsets })
     }
 }
 
-fn parse_offsets(text: &str) -> Option<BTreeMap<i32, i64>> {
+fn invalid(reason: &str) -> ConnectorError {
+    ConnectorError::Invalid(reason.into())
+}
+
+/// Reads what [`offsets_text`] writes.
+#[must_use]
+pub fn parse_offsets(text: &str) -> Option<BTreeMap<i32, i64>> {
     let place = |place: &str| {
         let (partition, offset) = place.trim().split_once(':')?;
         Some((partition.parse().ok()?, offset.parse().ok().filter(|offset| 0 <= *offset)?))

@@ -1,5 +1,6 @@
 //! Reads the committed records of a topic, from offsets that the caller keeps.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,9 +40,59 @@ pub enum Polled {
     End,
 }
 
+/// The records of transactions that a reader gets.
+#[derive(Clone, Copy, Debug)]
+pub enum Isolation {
+    /// Only those that have committed.
+    Committed,
+    /// Also those of open and aborted transactions.
+    Uncommitted,
+}
+
 impl Connectors {
     /// Creates a reader of a topic. It reads nothing until partitions are assigned to it.
     pub async fn kafka_reader(&self, settings: &Settings, topic: &str) -> Result<Reader> {
+        self.reader_with(settings, topic, &[]).await
+    }
+
+    /// Creates a reader whose [positions](Reader::positions) also pass a gap at the end of a
+    /// partition.
+    pub async fn kafka_mirror_reader(&self, settings: &Settings, topic: &str) -> Result<Reader> {
+        self.reader_with(settings, topic, &[("statistics.interval.ms", "1000")]).await
+    }
+
+    /// Creates a reader with which a sink compares its topic. A damaged record merely differs, so
+    /// it skips checksums, which the transaction markers of librdkafka's mock cluster lack.
+    pub async fn kafka_sink_reader(
+        &self,
+        settings: &Settings,
+        topic: &str,
+        isolation: Isolation,
+    ) -> Result<Reader> {
+        let level = match isolation {
+            Isolation::Committed => "read_committed",
+            Isolation::Uncommitted => "read_uncommitted",
+        };
+        self.reader_with(settings, topic, &[("isolation.level", level), ("check.crcs", "false")])
+            .await
+    }
+
+    /// Creates a reader that can ask for the offsets of a group, which it does not join.
+    pub async fn kafka_group_reader(
+        &self,
+        settings: &Settings,
+        topic: &str,
+        group: &str,
+    ) -> Result<Reader> {
+        self.reader_with(settings, topic, &[("group.id", group)]).await
+    }
+
+    async fn reader_with(
+        &self,
+        settings: &Settings,
+        topic: &str,
+        properties: &[(&str, &str)],
+    ) -> Result<Reader> {
         let (mut config, reports) =
             (client::config(&self.guard, settings).await?, Reports::new(settings));
         config
@@ -55,6 +106,9 @@ impl Connectors {
             .set("queued.max.messages.kbytes", "16384")
             .set("fetch.max.bytes", "16777216")
             .set("fetch.queue.backoff.ms", "10");
+        for (name, value) in properties {
+            config.set(*name, *value);
+        }
         let consumer = client::tune(&mut config, settings)?.create_with_context(reports.clone());
         let consumer = Arc::new(Detached::new(consumer.map_err(|error| reports.error(&error))?));
         Ok(Reader { consumer, reports, guard: self.guard.clone(), topic: topic.to_owned() })
@@ -107,6 +161,22 @@ impl Reader {
         marks.await.map(|(start, end)| start..end)
     }
 
+    /// Returns for each partition the offset after all that the polls have passed, which includes
+    /// the markers and aborted records of transactions.
+    pub async fn positions(&self) -> Result<BTreeMap<i32, i64>> {
+        let mut passed = self.reports.ends.lock().clone();
+        self.call(move |consumer, _| {
+            for position in consumer.position()?.elements() {
+                if let Offset::Offset(offset) = position.offset() {
+                    let end = passed.entry(position.partition()).or_default();
+                    *end = offset.max(*end);
+                }
+            }
+            Ok(passed)
+        })
+        .await
+    }
+
     /// Starts to read a partition at an offset, or at its start.
     pub async fn assign(&self, partition: i32, offset: Option<i64>) -> Result<()> {
         self.call(move |consumer, topic| {
@@ -142,7 +212,7 @@ impl Reader {
         .await
     }
 
-    async fn call<T: Send + 'static>(
+    pub(super) async fn call<T: Send + 'static>(
         &self,
         call: impl FnOnce(&BaseConsumer<Reports>, &str) -> KafkaResult<T> + Send + 'static,
     ) -> Result<T> {

@@ -1,7 +1,9 @@
 //! Writes records to a topic with an idempotent producer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use rdkafka::ClientConfig;
 use rdkafka::error::RDKafkaErrorCode::{MessageBatchTooLarge, MessageSizeTooLarge};
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::{FutureProducer, FutureRecord};
@@ -14,20 +16,23 @@ use crate::{Connectors, Result, Settings};
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The largest record. It must fit the producer's queue.
-const RECORD_BYTES_MAX: usize = 16_000_000;
+pub(super) const RECORD_BYTES_MAX: usize = 16_000_000;
 
 /// A producer for one topic. Dropping it discards the records that it has not sent.
 pub struct Writer {
-    producer: Detached<FutureProducer<Reports>>,
-    reports: Reports,
-    topic: String,
+    pub(super) producer: Arc<Detached<FutureProducer<Reports>>>,
+    pub(super) reports: Reports,
+    pub(super) topic: String,
 }
 
 impl Connectors {
     /// Creates a writer, which chooses the partition of a key as Kafka's Java client does.
     pub async fn kafka_writer(&self, settings: &Settings, topic: &str) -> Result<Writer> {
-        let (mut config, reports) =
-            (client::config(&self.guard, settings).await?, Reports::new(settings));
+        Writer::new(&self.writer_config(settings).await?, settings, topic)
+    }
+
+    pub(super) async fn writer_config(&self, settings: &Settings) -> Result<ClientConfig> {
+        let mut config = client::config(&self.guard, settings).await?;
         config
             .set("enable.idempotence", "true")
             .set("partitioner", "murmur2_random")
@@ -36,13 +41,18 @@ impl Connectors {
             .set("message.max.bytes", RECORD_BYTES_MAX.to_string())
             .set("queue.buffering.max.kbytes", "16384")
             .set("message.timeout.ms", DELIVERY_TIMEOUT.as_millis().to_string());
-        let producer = client::tune(&mut config, settings)?.create_with_context(reports.clone());
-        let producer = Detached::new(producer.map_err(|error| reports.error(&error))?);
-        Ok(Writer { producer, reports, topic: topic.to_owned() })
+        client::tune(&mut config, settings).cloned()
     }
 }
 
 impl Writer {
+    pub(super) fn new(config: &ClientConfig, settings: &Settings, topic: &str) -> Result<Writer> {
+        let reports = Reports::new(settings);
+        let producer = config.create_with_context(reports.clone());
+        let producer = Arc::new(Detached::new(producer.map_err(|error| reports.error(&error))?));
+        Ok(Writer { producer, reports, topic: topic.to_owned() })
+    }
+
     /// Sends records in any order, and waits until all are acknowledged. Returns those that are too
     /// large for the topic.
     pub async fn write<'a>(&self, records: &'a [Record]) -> Result<Vec<&'a Record>> {
@@ -64,10 +74,21 @@ impl Writer {
 
     /// Sends one record, and returns it if it or its batch is too large.
     async fn send<'a>(&self, record: &'a Record) -> Result<Option<&'a Record>> {
+        self.send_to(None, record).await
+    }
+
+    /// Like [`Writer::send`], and to a given partition if there is one.
+    pub(super) async fn send_to<'a>(
+        &self,
+        partition: Option<i32>,
+        record: &'a Record,
+    ) -> Result<Option<&'a Record>> {
         if RECORD_BYTES_MAX < record.byte_count() {
             return Ok(Some(record));
         }
         let mut sent = FutureRecord::<[u8], [u8]>::to(&self.topic);
+        sent.partition = partition;
+        sent.timestamp = record.timestamp;
         sent.key = record.key.as_deref();
         sent.payload = record.value.as_deref();
         let headers = record.headers.iter().fold(OwnedHeaders::new(), |all, (key, value)| {

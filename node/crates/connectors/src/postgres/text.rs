@@ -33,6 +33,7 @@ pub fn type_name(column_type: &ColumnType) -> String {
         ColumnType::Numeric { precision, scale } => return format!("numeric({precision},{scale})"),
         ColumnType::Text => "text",
         ColumnType::Json | ColumnType::Struct(_) => "json",
+        ColumnType::Jsonb => "jsonb",
         ColumnType::Uuid => "uuid",
         ColumnType::Bytes => "bytea",
         ColumnType::Date => "date",

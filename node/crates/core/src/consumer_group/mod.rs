@@ -11,8 +11,8 @@
 //! A request that has to wait for other members gets `None`, and is repeated until it gets a
 //! result. Every call takes the time on a monotonic clock, and first expires what is overdue.
 //!
-//! Invariant: offsets are committed only by a member of the current generation, or while the group
-//! has no members.
+//! Invariant: outside a transaction, offsets are committed only by a member of the current
+//! generation, or while the group has no members.
 
 mod codec;
 #[cfg(test)]
@@ -265,6 +265,16 @@ impl Group {
             Phase::Syncing { .. } => Err(GroupError::Rebalancing),
             Phase::Empty | Phase::Joining { .. } | Phase::Stable => Ok(()),
         }
+    }
+
+    /// Checks that a transaction may have offsets of the group (KIP-447). An older producer names
+    /// no member, and is fenced by its transactional id alone.
+    pub fn check_transactional_commit(
+        &mut self,
+        member: (&str, i32),
+        now: Duration,
+    ) -> Result<(), GroupError> {
+        if member.0.is_empty() && member.1 < 0 { Ok(()) } else { self.check_current(member, now) }
     }
 
     /// Removes the members that are silent or have missed a deadline.

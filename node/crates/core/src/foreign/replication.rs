@@ -146,6 +146,13 @@ impl ForeignObject {
         }
     }
 
+    /// Returns true if this is a source that mirrors a topic into a local stream.
+    #[must_use]
+    pub fn mirrors(&self, stream: &str) -> bool {
+        let Definition::Source(link) = &self.definition else { return false };
+        link.local == stream && link.options.get("mode").is_some_and(|mode| mode == "mirror")
+    }
+
     /// Returns true if this source replicates into a local table.
     #[must_use]
     pub fn replicates(&self, table: &str) -> bool {

@@ -1,7 +1,8 @@
-//! Lets a dataflow keep its state when a `DELETE` renews a view that it contains (ADR 0023).
+//! Lets a dataflow keep its state when a `DELETE` renews a view that it contains (ADR 0023), or
+//! when that view gains columns.
 //!
-//! The plan of the dataflow names the generation of that view. The new generation has the same
-//! definition, so it goes on under that name, its *alias*.
+//! The plan of the dataflow names the generation of that view. The new generation computes the same
+//! rows, so it goes on under that name, its *alias*.
 //!
 //! Layout, in the notation of [`crate::codec`]:
 //!

@@ -75,7 +75,7 @@ impl AlterStream {
 
 impl Meta {
     /// Forgets which events of a partition were deleted from `end` on, where a recovery has cut it
-    /// off. New events will have those offsets.
+    /// off. New events will have those offsets. Splits move back to `end` too.
     pub fn cut_deleted(&mut self, group: GroupId, end: Offset) {
         let dropped = self.dropped.values_mut().map(|dropped| &mut dropped.stream);
         for stream in self.streams.values_mut().chain(dropped) {
@@ -84,6 +84,12 @@ impl Meta {
             let schema = &mut Arc::make_mut(stream).definition.schema;
             let mut history = schema.history().clone();
             history.deleted.cut(number, end);
+            let partitioning = &mut history.partitioning;
+            for offsets in partitioning.splits.iter_mut().chain([&mut partitioning.settled]) {
+                if let Some(offset) = offsets.get_mut(number.0 as usize) {
+                    *offset = end.min(*offset);
+                }
+            }
             *schema = schema.clone().with_history(history);
         }
     }
@@ -111,7 +117,8 @@ impl Meta {
             Arc::make_mut(&mut self.access).rename_table(name, &new.name);
             self.streams.remove(name);
         }
-        let altered = Stream { definition: new.clone(), ..Stream::clone(&stream) };
+        let mut altered = Stream { definition: new.clone(), ..Stream::clone(&stream) };
+        self.add_partitions(&mut altered);
         self.streams.insert(new.name.clone(), Arc::new(altered));
         MetaOutcome::StreamAltered
     }
@@ -124,8 +131,9 @@ impl Meta {
         }
         let readers = self.views.readers(&old.name);
         // No change alters these options, so other values come from another definition.
-        let is_same_layout = (old.partitions, old.survive, &old.locality)
-            == (new.partitions, new.survive, &new.locality);
+        let is_same_layout = (old.routed_partitions(), old.survive, &old.locality)
+            == (new.routed_partitions(), new.survive, &new.locality)
+            && (old.partitions == new.partitions || !old.is_growing());
         let is_current = is_same_layout
             && old.schema.version() == alter.based_on
             && self.views.have_queries(&alter.former_queries);

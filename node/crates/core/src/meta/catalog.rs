@@ -16,18 +16,23 @@ use super::dropped::DroppedStream;
 use super::holds::Holds;
 use super::members::{Member, Members, Registration};
 use super::names::is_anonymous_producer;
+use super::objects::{ObjectCommand, SequenceChange};
 use super::outcome::{MetaOutcome, TableKind};
 use super::placement::{Placement, Placements, Report, unmet_goal};
 use super::rename::RenameView;
 use super::revision::Revision;
+use super::rounds::Runs;
+use super::sessions::{SessionChange, Sessions};
 use super::shard_placement::ShardPlacement;
 use super::tier::TierCatalog;
 use super::version::{KEEPS_HISTORY, VIEW_BINDINGS};
 use super::views::{CreateView, Views};
 use crate::codec::Malformed;
+use crate::comment::{Commented, Comments};
 use crate::foreign::ForeignCatalog;
 use crate::ids::{Epoch, GroupId, Index, NodeId, ProducerId, StreamId, ViewId};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
+use crate::sequence::Sequences;
 use crate::stream::{Stream, StreamDefinition};
 use crate::time::Time;
 use crate::view::ViewEntry;
@@ -67,10 +72,14 @@ pub struct Meta {
     /// The reverse index of `producers`.
     pub(super) producer_names: BTreeMap<ProducerId, String>,
     pub(super) views: Views,
+    pub(super) sequences: Arc<Sequences>,
+    pub(super) comments: Arc<Comments>,
     pub(super) foreign: ForeignCatalog,
     pub(super) tier: Arc<TierCatalog>,
     pub(super) holds: Arc<Holds>,
     pub(super) shard_placement: Arc<ShardPlacement>,
+    pub(super) runs: Arc<Runs>,
+    pub(super) sessions: Arc<Sessions>,
     pub(super) members: Members,
     pub(super) placements: Placements,
     /// The stored value of [`Meta::last_exempt_stream`].
@@ -102,10 +111,14 @@ impl Default for Meta {
             producers: BTreeMap::new(),
             producer_names: BTreeMap::new(),
             views: Views::default(),
+            sequences: Arc::default(),
+            comments: Arc::default(),
             foreign: ForeignCatalog::default(),
             tier: Arc::default(),
             holds: Arc::default(),
             shard_placement: Arc::default(),
+            runs: Arc::default(),
+            sessions: Arc::default(),
             members: Members::default(),
             placements: Placements::default(),
             last_exempt_stream: None,
@@ -217,6 +230,12 @@ impl Meta {
         self.members.not_removed().map(|member| member.versions.1).min()
     }
 
+    /// Returns the sessions that have advisory locks or temporary tables.
+    #[must_use]
+    pub fn sessions(&self) -> &Arc<Sessions> {
+        &self.sessions
+    }
+
     /// Returns the roles, grants, owners and policies.
     #[must_use]
     pub fn access(&self) -> &Arc<Access> {
@@ -243,7 +262,8 @@ impl Meta {
         }
         let foreign = self.paused_foreign();
         let holds = self.holds_without_reports();
-        Meta { next_producer, producers, foreign, holds, members, placements, ..self.clone() }
+        let runs = self.recovered_runs();
+        Meta { next_producer, producers, foreign, holds, runs, members, placements, ..self.clone() }
     }
 
     fn create_stream(
@@ -352,11 +372,11 @@ impl Meta {
         }
         match self.foreign_obstacle(&command) {
             Some(refusal) => MetaOutcome::ForeignRefused(refusal),
-            None => self.dispatch(index, command),
+            None => self.dispatch_with_dependents(index, command),
         }
     }
 
-    fn dispatch(&mut self, index: Index, command: MetaCommand) -> MetaOutcome {
+    pub(super) fn dispatch(&mut self, index: Index, command: MetaCommand) -> MetaOutcome {
         match command {
             MetaCommand::CreateStream { definition, if_not_exists, created_at } => {
                 self.create_stream(definition, if_not_exists, created_at)
@@ -421,7 +441,10 @@ impl Meta {
             MetaCommand::Tier { group, change } => self.change_tier(index, group, change),
             MetaCommand::Holds(change) => self.change_holds(change),
             MetaCommand::Inherit(change) => self.inherit(*change),
+            MetaCommand::Session(change) => self.change_sessions(change),
             MetaCommand::StorePlan(command) => self.store_plan(&command),
+            MetaCommand::Object(command) => self.change_object(index, command),
+            MetaCommand::Growth(report) => self.record_growth(report),
             MetaCommand::Foreign(command) => self.change_foreign(command),
             MetaCommand::Access(command) => self.change_access(command),
             MetaCommand::Owned { owner, create } => self.create_owned(index, &owner, *create),
@@ -444,6 +467,11 @@ impl Meta {
         self.execute(index, change)
     }
 
+    fn change_sessions(&mut self, change: SessionChange) -> MetaOutcome {
+        Arc::make_mut(&mut self.sessions).change(change);
+        MetaOutcome::SessionsChanged
+    }
+
     fn switch_view(&mut self, name: String, id: ViewId) -> MetaOutcome {
         if self.awaits_copies(id) {
             return MetaOutcome::NothingToDo;
@@ -460,6 +488,9 @@ impl Meta {
         let outcome = self.views.rename(rename, &self.streams);
         if outcome == MetaOutcome::ViewRenamed {
             Arc::make_mut(&mut self.access).rename_table(&rename.name, &rename.new_name);
+            let [from, to] =
+                [&rename.name, &rename.new_name].map(|name| Commented::View(name.clone()));
+            self.move_comments(&from, &to, &Some);
             // The edited queries may have other plans, so the nodes must report again.
             self.holds = self.holds_without_reports();
         }
@@ -473,7 +504,7 @@ impl Meta {
 
     fn change_access(&mut self, command: AccessCommand) -> MetaOutcome {
         let is_table = |name: &str| {
-            self.is_table(name) || self.is_schema_key(name) || self.is_foreign_key(name)
+            self.is_relation(name) || self.is_schema_key(name) || self.is_foreign_key(name)
         };
         match self.access.execute(command, self.cluster_version(), &is_table) {
             Ok(next) if next == *self.access => MetaOutcome::NothingToDo,
@@ -549,10 +580,12 @@ impl Machine for Meta {
                 | MetaCommand::Place { .. }
                 | MetaCommand::OpenProducer { .. }
                 | MetaCommand::Tier { .. }
+                | MetaCommand::Object(ObjectCommand::Sequence(_, SequenceChange::Draw(_)))
         );
         let outcome = self.execute(index, command);
         // The frequent commands change no stream, view or member.
         if !is_frequent {
+            self.update_dependents();
             self.update_holds();
         }
         self.views.forget_ended();

@@ -3,7 +3,7 @@
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 6 to 15 | next stream id u64 | next group id u64 | next producer id u64
+//! version u8 = 6 to 16 | next stream id u64 | next group id u64 | next producer id u64
 //! stream count u32   | each, in name order: id u64 | created_at i64 | groups: list of u64
 //!                                           | definition
 //! producer count u32 | each, in name order: name text | id u64 | epoch u32
@@ -12,6 +12,7 @@
 //! placements, as in `super::placement`
 //! version 10: schemas, as in `super::schemas`
 //! version 11: foreign objects, as in `super::foreign_codec` | tiered files, as in `super::tier`
+//! version 16: sequences and comments, as in `super::objects_codec`
 //! access, as in `super::access`
 //! surviving count u32 | each stream with a zone or region goal: id u64 | survive
 //! version 7: quotas, as in `super::access`
@@ -24,6 +25,9 @@
 //!             | holds, as in `super::holds_codec`
 //! version 14: aliases, as in `super::aliases`
 //! version 15: the homes of shards, as in `super::shard_placement`
+//!             | runs, as in `super::rounds_codec`
+//! version 16: the cleanups of topics, as in `super::cleanup`
+//!             | sessions, as in `super::sessions`
 //! ```
 //!
 //! The dropped streams follow the named ones in the list of streams.
@@ -52,6 +56,7 @@ use super::access::{
     encode_quotas,
 };
 use super::catalog::{Meta, Producer};
+use super::cleanup::{decode_cleanups, encode_cleanups};
 use super::definition::{decode_definition, decode_survive, encode_definition, encode_survive};
 use super::deletions::Deletions;
 use super::dropped::DroppedStream;
@@ -60,7 +65,9 @@ use super::holds::Holds;
 use super::member_codec::{decode_locality, decode_members, encode_locality, encode_members};
 use super::placement::{Placements, WithAsOf};
 use super::revision::Revision;
+use super::rounds::Runs;
 use super::schemas::{decode_schemas, encode_schemas};
+use super::sessions::Sessions;
 use super::shard_placement::ShardPlacement;
 use super::tier::TierCatalog;
 use super::views::{Views, WithPartitions};
@@ -69,7 +76,8 @@ use crate::ids::{Epoch, GroupId, ProducerId, StreamId, ViewId};
 use crate::stream::{Stream, Survive};
 use crate::time::Time;
 
-const VERSION: u8 = 15;
+const VERSION: u8 = 16;
+const VERSION_WITHOUT_CLEANUPS: u8 = 15;
 const VERSION_WITHOUT_SHARDS: u8 = 14;
 const VERSION_WITHOUT_ALIASES: u8 = 13;
 const VERSION_WITHOUT_REVISION: u8 = 12;
@@ -115,6 +123,9 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
         encode_objects(&mut writer, &meta.foreign);
         meta.tier.encode(&mut writer);
     }
+    if VERSION_WITHOUT_CLEANUPS < version {
+        meta.encode_objects(&mut writer);
+    }
     encode_access(&mut writer, &meta.access);
     let surviving = || meta.stored_streams().filter(|it| it.definition.survive != Survive::Node);
     writer.count(surviving().count());
@@ -157,6 +168,11 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
     }
     if VERSION_WITHOUT_SHARDS < version {
         meta.shard_placement.encode(&mut writer);
+        meta.runs.encode(&mut writer);
+    }
+    if VERSION_WITHOUT_CLEANUPS < version {
+        encode_cleanups(&mut writer, &meta.holds.cleanups);
+        meta.sessions.encode(&mut writer);
     }
     writer.finish()
 }
@@ -169,8 +185,14 @@ fn encode_revision(writer: &mut Writer, meta: &Meta) {
 
 /// Returns the oldest version that can hold the state.
 fn oldest_version(meta: &Meta) -> u8 {
-    if !meta.shard_placement.is_empty() {
+    if !meta.sequences.0.is_empty()
+        || !meta.comments.is_empty()
+        || !meta.holds.cleanups.is_empty()
+        || !meta.sessions.entries().is_empty()
+    {
         VERSION
+    } else if !meta.shard_placement.is_empty() {
+        VERSION_WITHOUT_CLEANUPS
     } else if !meta.views.aliases().is_empty() {
         VERSION_WITHOUT_SHARDS
     } else if meta.last_unbound_view.is_some()
@@ -181,7 +203,10 @@ fn oldest_version(meta: &Meta) -> u8 {
         || !meta.views.plans().is_empty()
     {
         VERSION_WITHOUT_ALIASES
-    } else if meta.last_exempt_stream.is_some() || meta.access.uses_row_security() {
+    } else if meta.last_exempt_stream.is_some()
+        || meta.access.uses_row_security()
+        || meta.access.uses_kafka_access()
+    {
         VERSION_WITHOUT_REVISION
     } else if !meta.foreign.is_empty() || meta.tier.token != 0 {
         VERSION_WITHOUT_EXEMPT
@@ -245,6 +270,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
         meta.foreign = decode_objects(&mut reader)?;
         meta.tier = Arc::new(TierCatalog::decode(&mut reader)?);
     }
+    if VERSION_WITHOUT_CLEANUPS < version {
+        meta.decode_objects(&mut reader)?;
+    }
     if VERSION_WITHOUT_ACCESS < version {
         meta.access =
             Arc::new(decode_access(&mut reader, &|key| has_grants(&meta, &streams, key))?);
@@ -278,6 +306,11 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     }
     if VERSION_WITHOUT_SHARDS < version {
         meta.shard_placement = Arc::new(ShardPlacement::decode(&mut reader)?);
+        meta.runs = Arc::new(Runs::decode(&mut reader)?);
+    }
+    if VERSION_WITHOUT_CLEANUPS < version {
+        Arc::make_mut(&mut meta.holds).cleanups = decode_cleanups(&mut reader)?;
+        meta.sessions = Arc::new(Sessions::decode(&mut reader)?);
     }
     reader.end()?;
     for stream in streams.into_values() {
@@ -295,7 +328,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
 /// Returns true if `key` is that of something that can have an owner and grants.
 fn has_grants(meta: &Meta, streams: &Streams, key: &str) -> bool {
     streams.values().any(|it| it.definition.name == key)
-        || meta.is_table(key)
+        || meta.is_relation(key)
         || DroppedStream::is_key(key)
         || meta.is_schema_key(key)
         || meta.is_foreign_key(key)

@@ -45,6 +45,7 @@
 //! kind 45, holds:   a change, as in `holds_codec`
 //! kind 52, inherit: as in `inheritance`
 //! kind 58, store plan: as in `stored_plans`
+//! kind 121, sequences and comments: as in `objects_codec`
 //! ```
 //!
 //! `member_codec` defines registration, state and nodes.
@@ -60,6 +61,7 @@ use super::definition::{
 };
 use super::deletions::DeletionStep;
 use super::foreign::{ForeignChange, ForeignCommand};
+use super::growth::GrowthReport;
 use super::holds::HoldChange;
 use super::inheritance::Inheritance;
 use super::member_codec::{
@@ -68,8 +70,10 @@ use super::member_codec::{
 };
 use super::members::{Addresses, Locality, MemberState, Registration};
 use super::names::{check_producer_name, check_schema_name, check_table_name};
+use super::objects::ObjectCommand;
 use super::rename::RenameView;
 use super::revision::{GuardedKind, Revision};
+use super::sessions::SessionChange;
 use super::stored_plans::StorePlan;
 use super::tier::TierChange;
 use super::view_codec::{decode_view_definition, encode_view_definition};
@@ -325,6 +329,12 @@ pub enum MetaCommand {
     Inherit(Box<Inheritance>),
     /// Stores the plan of a dataflow.
     StorePlan(StorePlan),
+    /// Ends a phase in the growth of a stream.
+    Growth(GrowthReport),
+    /// Changes a sequence or a comment, or replaces a rewritten table.
+    Object(ObjectCommand),
+    /// Changes the sessions of clients, or their advisory locks.
+    Session(SessionChange),
     /// Changes the tiered files of a partition.
     Tier {
         /// The partition's group.
@@ -390,6 +400,9 @@ const KIND_DELETION: u8 = 40;
 const KIND_HOLDS: u8 = 45;
 const KIND_INHERIT: u8 = 52;
 const KIND_STORE_PLAN: u8 = 58;
+const KIND_SESSION: u8 = 130;
+const KIND_GROWTH: u8 = 120;
+const KIND_OBJECT: u8 = 121;
 const KIND_SET_CHANGE_LOG: u8 = 59;
 
 impl MetaCommand {
@@ -408,6 +421,7 @@ impl MetaCommand {
             self,
             MetaCommand::AlterStream(_)
                 | MetaCommand::CreateView { or_replace: true, .. }
+                | MetaCommand::Object(ObjectCommand::Widen { .. })
                 | MetaCommand::RebuildView { .. }
                 | MetaCommand::RenameView(_)
                 | MetaCommand::Inherit(_)
@@ -422,6 +436,7 @@ impl MetaCommand {
             MetaCommand::Owned { create, .. } => create.guarded_kind(),
             MetaCommand::Access(AccessCommand::CreatePolicy { .. }) => Some(GuardedKind::Policy),
             MetaCommand::AlterStream(_)
+            | MetaCommand::Object(ObjectCommand::Replace { .. } | ObjectCommand::Widen { .. })
             | MetaCommand::DropStream { .. }
             | MetaCommand::DropStreamKeeping { .. }
             | MetaCommand::UndropStream { .. }
@@ -441,6 +456,9 @@ impl MetaCommand {
             MetaCommand::CreateStream { definition, .. } => Some(&definition.name),
             MetaCommand::CreateView { definition, .. } => Some(&definition.name),
             MetaCommand::UndropStream { name, .. } => Some(name),
+            MetaCommand::Object(ObjectCommand::Replace { rename, .. }) => {
+                Some(&rename.definition.name)
+            }
             MetaCommand::RenameView(rename) => Some(&rename.new_name),
             MetaCommand::AlterStream(alter) => Some(&alter.definition.name),
             MetaCommand::Foreign(ForeignCommand {
@@ -509,7 +527,10 @@ impl MetaCommand {
             MetaCommand::Holds(_) => KIND_HOLDS,
             MetaCommand::Inherit(_) => KIND_INHERIT,
             MetaCommand::StorePlan(_) => KIND_STORE_PLAN,
+            MetaCommand::Growth(_) => KIND_GROWTH,
+            MetaCommand::Object(_) => KIND_OBJECT,
             MetaCommand::Foreign(_) => KIND_FOREIGN,
+            MetaCommand::Session(_) => KIND_SESSION,
             MetaCommand::Tier { .. } => KIND_TIER,
         }
     }
@@ -556,6 +577,9 @@ impl MetaCommand {
             MetaCommand::Holds(change) => change.encode(writer),
             MetaCommand::Inherit(change) => change.encode(writer),
             MetaCommand::StorePlan(command) => command.encode(writer),
+            MetaCommand::Growth(report) => report.encode(writer),
+            MetaCommand::Object(command) => command.encode(writer),
+            MetaCommand::Session(change) => change.encode(writer),
             MetaCommand::Access(command) => encode_access_command(writer, command),
             MetaCommand::Guarded { seen, change } => encode_guarded(writer, *seen, change),
             MetaCommand::Owned { owner, create } => {
@@ -699,7 +723,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<MetaCommand, Malformed> {
         KIND_HOLDS => MetaCommand::Holds(HoldChange::decode(&mut reader)?),
         KIND_INHERIT => MetaCommand::Inherit(Box::new(Inheritance::decode(&mut reader)?)),
         KIND_STORE_PLAN => MetaCommand::StorePlan(StorePlan::decode(&mut reader)?),
+        KIND_OBJECT => MetaCommand::Object(ObjectCommand::decode(&mut reader)?),
+        KIND_GROWTH => MetaCommand::Growth(GrowthReport::decode(&mut reader)?),
         KIND_SET_CHANGE_LOG => MetaCommand::SetChangeLog(SetChangeLog::decode(&mut reader)?),
+        KIND_SESSION => MetaCommand::Session(SessionChange::decode(&mut reader)?),
         KIND_INDEX_VIEW => {
             let name = reader.text()?.to_owned();
             MetaCommand::IndexView { name, change: IndexChange::decode(&mut reader)? }

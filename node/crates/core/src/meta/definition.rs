@@ -45,6 +45,7 @@ pub fn check_definition(definition: &StreamDefinition) -> Result<(), Malformed> 
         let reason = format!("stream \"{name}\" cannot have {partitions} partitions");
         return Err(Malformed::inconsistent(reason));
     }
+    definition.check_partitioning().map_err(Malformed::inconsistent)?;
     if definition.replicas == 0 {
         return Err(Malformed::inconsistent(format!("stream \"{name}\" has no replica")));
     }
@@ -198,6 +199,7 @@ fn depth_of(column_type: &ColumnType) -> usize {
         | ColumnType::TimestampTz
         | ColumnType::Interval
         | ColumnType::Json
+        | ColumnType::Jsonb
         | ColumnType::Uuid => 0,
     }
 }

@@ -236,6 +236,9 @@ impl Meta {
             return if is_retry { Some(MetaOutcome::NothingToDo) } else { outdated() };
         }
 
+        if self.is_erasing_any(erasures) {
+            return outdated();
+        }
         for view in self.views.generations() {
             let Some(erasure) = erasures.get(&view.id) else { continue };
             let history = self.holds.history(view.id);

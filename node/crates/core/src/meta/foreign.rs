@@ -135,6 +135,11 @@ impl Meta {
 
     pub(super) fn change_foreign(&mut self, command: ForeignCommand) -> MetaOutcome {
         let key = command.change.kind().key(&command.name);
+        if matches!(command.change, ForeignChange::Create(Definition::Function(_)))
+            && let Some(missing) = self.missing_schema(&command.name)
+        {
+            return MetaOutcome::SchemaRefused(missing);
+        }
         match self.changed_object(&key, command) {
             Ok(Some(object)) => {
                 Arc::make_mut(&mut self.foreign).insert(key.clone(), Arc::new(object));

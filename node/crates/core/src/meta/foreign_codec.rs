@@ -17,6 +17,7 @@
 //!             table:  remote | columns, as a stream's schema | options
 //!             source, sink: local text | remote | files table text, or empty | options |
 //!                           created_at i64
+//!             function: count u32 | each: statement text
 //! remote:     kind u8 | server text, empty for none |
 //!             0, table: schema text | table text
 //!             1, files: url text
@@ -28,7 +29,7 @@
 //! node:       present flag | u64 if present
 //! ```
 //!
-//! Changes 5 to 7, flags 2 and 4 and remote 3 need cluster version 11.
+//! Changes 5 to 7, flags 2 and 4, remote 3 and functions need cluster version 11.
 //! [`crate::foreign::replication`] encodes `statuses` and `replication`.
 
 use std::collections::BTreeMap;
@@ -177,16 +178,23 @@ pub(super) fn decode_objects(reader: &mut Reader<'_>) -> Result<ForeignCatalog, 
 
 /// Reads the kind of an object, and checks that its name suits that kind.
 fn decode_kind(reader: &mut Reader<'_>, name: &str) -> Result<ForeignKind, Malformed> {
-    let kind = tag(reader, ForeignKind::Sink as u8, "kind of foreign object")?;
+    let kind = tag(reader, ForeignKind::Function as u8, "kind of foreign object")?;
     let kind = ForeignKind::ALL[usize::from(kind)];
-    let checked =
-        if kind == ForeignKind::Table { check_table_name(name) } else { check_name(name) };
+    let checked = if matches!(kind, ForeignKind::Table | ForeignKind::Function) {
+        check_table_name(name)
+    } else {
+        check_name(name)
+    };
     checked.map(|()| kind).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))
 }
 
 fn encode_definition(writer: &mut Writer, definition: &Definition) {
     match definition {
         Definition::Secret(sealed) => writer.bytes(sealed),
+        Definition::Function(statements) => {
+            writer.count(statements.len());
+            statements.iter().for_each(|statement| writer.text(statement));
+        }
         Definition::Server(server) => {
             writer.u8(server.wrapper as u8);
             encode_options(writer, &server.options);
@@ -226,6 +234,9 @@ fn decode_definition(
         }),
         ForeignKind::Source => Definition::Source(decode_link(reader)?),
         ForeignKind::Sink => Definition::Sink(decode_link(reader)?),
+        ForeignKind::Function => Definition::Function(
+            (0..reader.count(4)?).map(|_| value(reader)).collect::<Result<_, _>>()?,
+        ),
     })
 }
 

@@ -41,8 +41,10 @@ impl Meta {
     /// and has logged the hold `logged_hold`.
     pub fn restore_holds(&mut self, group: GroupId, events: Range<Offset>, logged_hold: u64) {
         let Some((stream, partition)) = self.partition_of(group) else { return };
+        self.cut_rounds(stream, partition, events.end);
         let holds = Arc::make_mut(&mut self.holds);
         holds.serial = holds.serial.max(logged_hold);
+        holds.cleanups.entry((stream, partition)).and_modify(|cleanup| cleanup.cut(events.end));
         let held = holds.streams.get_mut(&stream);
         if let Some(released) = held.and_then(|held| held.released.0.get_mut(&partition)) {
             *released = events.start;
@@ -58,6 +60,7 @@ impl Meta {
     /// Lets the generations of which a backup has no state begin at the events that it has.
     pub fn forget_histories_except(&mut self, with_state: &BTreeSet<ViewId>) {
         self.views.forget_lineages_except(with_state);
+        self.runs = Arc::default();
         let Holds { streams, views, .. } = Arc::make_mut(&mut self.holds);
         for (_, history) in views.iter_mut().filter(|(view, _)| !with_state.contains(*view)) {
             for (stream, origins) in &mut Arc::make_mut(history).origins {
@@ -100,6 +103,10 @@ impl Meta {
                 }
                 self.release_events(table, partition, start)
             }
+            HoldChange::Clean { stream, partition, change } => {
+                self.clean_up(stream, partition, change)
+            }
+            HoldChange::Rounds(change) => self.change_rounds(change),
             HoldChange::Flushed(copies) => {
                 copies.into_iter().for_each(|copy| self.record_flushed(copy));
                 MetaOutcome::HoldsChanged
@@ -121,7 +128,8 @@ impl Meta {
         self.place_shards();
 
         // Derive the histories.
-        let mut holds = Holds { serial: self.holds.serial, ..Holds::default() };
+        let cleanups = self.remaining_cleanups();
+        let mut holds = Holds { serial: self.holds.serial, cleanups, ..Holds::default() };
         let mut read = BTreeSet::new();
         let placement = self.view_placement();
         for view in self.views.generations() {
@@ -140,6 +148,7 @@ impl Meta {
             holds.streams.insert(stream, held);
         }
         self.holds = Arc::new(holds);
+        self.settle_rounds();
     }
 
     fn confirm_hold(
@@ -210,9 +219,8 @@ impl Meta {
         let inputs = self.inputs_of(view);
         let (tables, streams): (Vec<&Stream>, Vec<&Stream>) =
             inputs.streams.iter().copied().partition(|it| it.definition.schema.is_table());
-        let expires = |stream: &&Stream| {
-            stream.definition.retention.is_some() || self.holds.has_released(stream.id)
-        };
+        let expires =
+            |stream: &&Stream| stream.definition.expires() || self.holds.has_released(stream.id);
         let known = self.holds.history(view.id);
         if known.is_none() && !streams.iter().any(expires) {
             return None;
@@ -280,7 +288,7 @@ impl Meta {
         newer.any(|view| self.joined_tables(view).contains(&table))
     }
 
-    fn holders_of(&self, view: &View, placement: &ViewPlacement) -> BTreeSet<CopyId> {
+    pub(super) fn holders_of(&self, view: &View, placement: &ViewPlacement) -> BTreeSet<CopyId> {
         let members = self.members().values();
         let Some(sharding) = view.definition.options.sharding else {
             let live = members.filter(|member| member.is_member() && member.alive);

@@ -25,7 +25,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::cleanup::{CleanupChange, Cleanups};
 use super::erasures::Erasures;
+use super::rounds::RoundChange;
 use crate::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use crate::stream::{Frontier, Stream};
 use crate::view::{View, ViewDefinition, ViewEntry};
@@ -40,6 +42,7 @@ pub struct Holds {
     pub(super) serial: u64,
     pub(super) streams: BTreeMap<StreamId, HeldStream>,
     pub(super) views: BTreeMap<ViewId, Arc<History>>,
+    pub(super) cleanups: Cleanups,
 }
 
 /// A stream or table that some dataflow holds.
@@ -85,7 +88,7 @@ pub struct CopyId {
 /// Changes whenever a stream below a view is altered or a view below it is replaced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InputVersion {
-    /// The id of the newest generation below the view, or 0.
+    /// The highest [id in plans](View::id_in_plans) of the views below it, or 0.
     pub newest_view: u64,
     /// The sum of the schema versions of its streams.
     pub schemas: u64,
@@ -149,8 +152,19 @@ pub enum HoldChange {
         /// The newest generation that was found not to need the earlier rows.
         checked: ViewId,
     },
+    /// Gives up records of a Kafka topic.
+    Clean {
+        /// The stream.
+        stream: StreamId,
+        /// The partition.
+        partition: PartitionNumber,
+        /// The records.
+        change: CleanupChange,
+    },
     /// Reports copies that have been flushed.
     Flushed(Vec<FlushedCopy>),
+    /// Changes the rounds of shards, which hold what they have sent until it is flushed.
+    Rounds(RoundChange),
 }
 
 /// A partition whose owner has applied all entries of earlier owners.
@@ -399,7 +413,7 @@ impl<'a> Inputs<'a> {
     /// Returns their version.
     #[must_use]
     pub fn version(&self) -> InputVersion {
-        let ids = self.views.iter().map(|entry| entry.current.id.0);
+        let ids = self.views.iter().map(|entry| entry.current.id_in_plans().0);
         let schemas = self.streams.iter().map(|stream| stream.definition.schema.version());
         InputVersion { newest_view: ids.max().unwrap_or(0), schemas: schemas.map(u64::from).sum() }
     }

@@ -11,6 +11,8 @@
 //!            or: 2 u8 | stream u64 | partition u32 | start u64
 //!            or: 3 u8 | list of (view u64 | copy | version | variant u64 | positions)
 //!            or: 4 u8 | table u64 | partition u32 | start u64 | checked view u64
+//!            or: 5 u8 | stream u64 | partition u32 | a change, as in `super::cleanup`
+//!            or: 20 u8 | change, as in `super::rounds_codec`
 //! holds:     serial u64 | list of (stream u64 | serial u64 | released: frontier)
 //!            | list of (view u64 | history)
 //! history:   origins: positions | tables: list of u64 | version | awaits rebuild flag
@@ -20,10 +22,12 @@
 
 use std::sync::Arc;
 
+use super::cleanup::CleanupChange;
 use super::erasures::Erasures;
 use super::holds::{
     CopyId, FlushedCopy, HeldStream, History, HoldChange, Holds, InputVersion, Positions,
 };
+use super::rounds::RoundChange;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use crate::stream::Frontier;
@@ -32,6 +36,8 @@ const KIND_CONFIRM: u8 = 1;
 const KIND_RELEASE: u8 = 2;
 const KIND_FLUSHED: u8 = 3;
 const KIND_COMPACT: u8 = 4;
+const KIND_CLEAN: u8 = 5;
+const KIND_ROUNDS: u8 = 20;
 
 /// The least size of an item in any of the lists that are not of plain ids.
 const ITEM_BYTES_MIN: usize = 12;
@@ -80,6 +86,16 @@ impl HoldChange {
                 writer.u64(start.0);
                 writer.u64(checked.0);
             }
+            HoldChange::Clean { stream, partition, change } => {
+                writer.u8(KIND_CLEAN);
+                writer.u64(stream.0);
+                writer.u32(partition.0);
+                change.encode(writer);
+            }
+            HoldChange::Rounds(change) => {
+                writer.u8(KIND_ROUNDS);
+                change.encode(writer);
+            }
             HoldChange::Flushed(copies) => {
                 writer.u8(KIND_FLUSHED);
                 writer.count(copies.len());
@@ -114,6 +130,12 @@ impl HoldChange {
                 start: Offset(reader.u64()?),
                 checked: ViewId(reader.u64()?),
             }),
+            KIND_CLEAN => Ok(HoldChange::Clean {
+                stream: StreamId(reader.u64()?),
+                partition: PartitionNumber(reader.u32()?),
+                change: CleanupChange::decode(reader)?,
+            }),
+            KIND_ROUNDS => RoundChange::decode(reader).map(HoldChange::Rounds),
             KIND_FLUSHED => {
                 let mut copies = Vec::new();
                 for _ in 0..reader.count(ITEM_BYTES_MIN)? {
@@ -206,12 +228,12 @@ impl History {
 }
 
 impl CopyId {
-    fn encode(self, writer: &mut Writer) {
+    pub(super) fn encode(self, writer: &mut Writer) {
         writer.u64(self.node.0);
         writer.u32(self.shard);
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<CopyId, Malformed> {
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Result<CopyId, Malformed> {
         Ok(CopyId { node: NodeId(reader.u64()?), shard: reader.u32()? })
     }
 }

@@ -32,6 +32,8 @@
 //! | [`command`], `alter`, `rename`, `revision`, `admission`, [`outcome`] | log entries, their validation and their results |
 //! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, [`change_logs`], `stored_plans`, `dataflow_heirs`, `foreign`, `tier`, [`holds`], `histories`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan), [`view_placement`], [`shard_placement`] | replica placement |
+//! | [`rounds`], `rounds_codec` | the cuts at which shards exchange rows |
+//! | `objects`, `dependents`, `objects_codec`, `constraint_codec` | sequences, comments and constraints |
 //! | [`version`] | feature gates for rolling upgrades |
 //! | [`names`] | name validation |
 //! | [`definition`], `schema_codec`, [`view_codec`], [`member_codec`], `foreign_codec`, [`holds_codec`], `checkpoint` | encodings |
@@ -43,15 +45,19 @@ mod alter;
 pub mod catalog;
 pub mod change_logs;
 mod checkpoint;
+pub mod cleanup;
 pub mod command;
+mod constraint_codec;
 mod dataflow_heirs;
 pub mod definition;
 mod deletions;
+mod dependents;
 mod dropped;
 pub mod erasures;
 mod exemption;
 mod foreign;
 mod foreign_codec;
+mod growth;
 mod histories;
 pub mod holds;
 pub mod holds_codec;
@@ -61,17 +67,22 @@ mod learners;
 pub mod locality;
 pub mod member_codec;
 pub mod members;
-pub mod names;
+mod objects;
+mod objects_codec;
 pub mod outcome;
 pub mod placement;
 pub mod plan;
 mod rename;
 mod revision;
+pub mod rounds;
+mod rounds_codec;
 pub mod runners;
 mod schema_codec;
 mod schemas;
+pub mod sessions;
 pub mod shard_placement;
 mod stored_plans;
+pub mod table_placement;
 mod tier;
 pub mod topics;
 mod variants;
@@ -80,6 +91,7 @@ pub mod view_codec;
 pub mod view_placement;
 mod views;
 
+pub use crate::names;
 pub use admission::NotAdmitted;
 pub use alter::AlterStream;
 pub use catalog::{ANONYMOUS_PRODUCERS_MAX, Meta, SchemaCatalog};
@@ -88,14 +100,16 @@ pub use dataflow_heirs::DataflowHeir;
 pub use deletions::{Deletion, DeletionStep, Deletions};
 pub use dropped::DroppedStream;
 pub use foreign::{FOREIGN_OBJECTS_MAX, ForeignChange, ForeignCommand, ForeignRefusal};
+pub use growth::{GrowthPhase, GrowthReport};
 pub use inheritance::Inheritance;
 pub use member_codec::{InvalidMember, check_locality, check_member};
 pub use members::{Addresses, FIRST_NODE, Locality, Member, MemberState};
 pub use names::{
     InvalidName, NAME_BYTES_MAX, PUBLIC, anonymous_producer_name, check_member_name, check_name,
-    check_producer_name, check_role_name, check_schema_name, check_table_name,
-    is_anonymous_producer, split_table_name, table_name,
+    check_producer_name, check_relation_name, check_role_name, check_schema_name, check_table_name,
+    derived_name, is_anonymous_producer, split_table_name, table_name,
 };
+pub use objects::{ObjectCommand, SequenceChange};
 pub use outcome::{MetaOutcome, SchemaRefusal, TableKind};
 pub use placement::Placement;
 pub use plan::{NodeReport, plan};

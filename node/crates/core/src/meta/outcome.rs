@@ -7,6 +7,7 @@ use super::access::InvalidAccess;
 use super::foreign::ForeignRefusal;
 use super::members::MemberState;
 use crate::ids::{Epoch, GroupId, NodeId, ProducerId, ViewId};
+use crate::sequence::Drawn;
 use crate::stream::Stream;
 use crate::view::{View, ViewEntry};
 
@@ -232,6 +233,19 @@ pub enum MetaOutcome {
     ViewPlanned,
     /// A hold was confirmed, events were released, or flushed copies were recorded.
     HoldsChanged,
+    /// A command has changed at most the [rounds](super::rounds) of shards.
+    RoundsChanged,
+    /// A command has changed at most the [sessions](super::sessions).
+    SessionsChanged,
+    /// A sequence or a comment was changed.
+    ObjectChanged,
+    /// Values of a sequence were drawn for the proposer.
+    Drawn(Drawn),
+    /// A sequence and another relation would have the same name; nothing changed.
+    RelationExists {
+        /// The name.
+        name: String,
+    },
     /// A deletion would build a view again that includes released events; nothing changed.
     WouldLoseHistory {
         /// The view.
@@ -244,6 +258,15 @@ pub enum MetaOutcome {
         /// The view.
         name: String,
     },
+}
+
+impl MetaOutcome {
+    /// Returns true for the outcomes of frequent commands after which a node has nothing to
+    /// reconcile.
+    #[must_use]
+    pub fn is_routine(&self) -> bool {
+        matches!(self, MetaOutcome::RoundsChanged | MetaOutcome::Drawn(_))
+    }
 }
 
 /// The reason why a command does not fit the existing schemas.

@@ -5,6 +5,8 @@
 //! ```text
 //! schema:    column list, if the schema is plain; otherwise
 //!            0 u32 | 4 u8 and topic, if the topic has options
+//!            | 20 u8 and the partitioning, unless that is the default
+//!            | 21 u8, if the schema ends with declarations, as in `constraint_codec`
 //!            | format u8 = 1 | column list | options of each column | policy | history
 //!            | table, in format 2 | deleted events, in format 3
 //! column:    name text | nullable flag | type
@@ -27,8 +29,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::constraint_codec::{decode_declarations, encode_declarations};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::index::{decode_indexes, encode_indexes};
+use crate::schema::partitioning::Partitioning;
 use crate::schema::topic::{TopicFormat, TopicOptions};
 use crate::schema::{
     Column, ColumnOptions, ColumnType, Computed, DeletedEvents, EpochUnit, HIDDEN_COLUMNS, History,
@@ -43,6 +47,8 @@ const FORMAT: u8 = 1;
 const FORMAT_TABLE: u8 = 2;
 const FORMAT_DELETED: u8 = 3;
 const FORMAT_TOPIC: u8 = 4;
+const FORMAT_PARTITIONING: u8 = 20;
+const FORMAT_DECLARATIONS: u8 = 21;
 
 const COLUMN_BYTES_MIN: usize = 6;
 
@@ -64,6 +70,8 @@ const TAG_JSON: u8 = 15;
 const TAG_LIST: u8 = 16;
 const TAG_STRUCT: u8 = 17;
 const TAG_UUID: u8 = 18;
+/// From cluster version 11 on.
+const TAG_JSONB: u8 = 19;
 
 pub(super) fn encode_schema(writer: &mut Writer, schema: &StreamSchema) {
     if schema.is_plain() {
@@ -73,6 +81,13 @@ pub(super) fn encode_schema(writer: &mut Writer, schema: &StreamSchema) {
     if *schema.topic() != TopicOptions::default() {
         writer.u8(FORMAT_TOPIC);
         encode_topic(writer, schema.topic());
+    }
+    if *schema.partitioning() != Partitioning::default() {
+        writer.u8(FORMAT_PARTITIONING);
+        schema.partitioning().encode(writer);
+    }
+    if schema.has_declarations() {
+        writer.u8(FORMAT_DECLARATIONS);
     }
     let of_stream = if schema.deleted().is_empty() { FORMAT } else { FORMAT_DELETED };
     writer.u8(if schema.is_table() { FORMAT_TABLE } else { of_stream });
@@ -86,6 +101,9 @@ pub(super) fn encode_schema(writer: &mut Writer, schema: &StreamSchema) {
         encode_indexes(writer, &table.indexes);
     } else if of_stream == FORMAT_DELETED {
         schema.deleted().encode(writer);
+    }
+    if schema.has_declarations() {
+        encode_declarations(writer, schema);
     }
 }
 
@@ -106,6 +124,15 @@ pub(super) fn decode_schema(
         topic = decode_topic(reader).map_err(|_| invalid(InvalidSchema::Empty))?;
         format = reader.u8();
     }
+    let mut partitioning = Partitioning::default();
+    if matches!(format, Ok(FORMAT_PARTITIONING)) {
+        partitioning = Partitioning::decode(reader).map_err(|_| invalid(InvalidSchema::Empty))?;
+        format = reader.u8();
+    }
+    let has_declarations = matches!(format, Ok(FORMAT_DECLARATIONS));
+    if has_declarations {
+        format = reader.u8();
+    }
     // Releases that know only the plain form skip a command without columns, so no such command
     // may stop a replica.
     let Ok(format @ (FORMAT | FORMAT_TABLE | FORMAT_DELETED)) = format else {
@@ -116,6 +143,7 @@ pub(super) fn decode_schema(
         column.options = decode_options(reader)?;
     }
     let (input, mut history) = (decode_policy(reader)?, decode_history(reader, columns.len())?);
+    history.partitioning = partitioning;
     if format == FORMAT_DELETED {
         history.deleted = DeletedEvents::decode(reader)?;
     }
@@ -126,6 +154,9 @@ pub(super) fn decode_schema(
         }
         let history = Duration::from_secs(reader.u64()?);
         table = Some(TableOptions { history, indexes: decode_indexes(reader)? });
+    }
+    if has_declarations {
+        history.declarations = decode_declarations(reader, &mut columns)?;
     }
     let schema = StreamSchema::new(columns).and_then(|it| it.with_input(input)?.with_table(table));
     schema.map_err(invalid)?.with_history(history).with_topic(topic).map_err(invalid)
@@ -186,7 +217,12 @@ fn decode_options(reader: &mut Reader<'_>) -> Result<ColumnOptions, Malformed> {
     };
     let unit = tag(reader, 4, "epoch unit")?.checked_sub(1);
     let epoch_unit = unit.map(|index| EpochUnit::ALL[usize::from(index)]);
-    Ok(ColumnOptions { computed, epoch_unit, former_names: decode_names(reader)?, is_key: false })
+    Ok(ColumnOptions {
+        computed,
+        epoch_unit,
+        former_names: decode_names(reader)?,
+        ..ColumnOptions::default()
+    })
 }
 
 fn encode_policy(writer: &mut Writer, policy: &InputPolicy) {
@@ -244,12 +280,12 @@ fn decode_history(reader: &mut Reader<'_>, column_count: usize) -> Result<Histor
     Ok(History { version, stored, dropped_names, former_stream_names, ..History::default() })
 }
 
-fn encode_names(writer: &mut Writer, names: &[String]) {
+pub(super) fn encode_names(writer: &mut Writer, names: &[String]) {
     writer.count(names.len());
     names.iter().for_each(|name| writer.text(name));
 }
 
-fn decode_names(reader: &mut Reader<'_>) -> Result<Vec<String>, Malformed> {
+pub(super) fn decode_names(reader: &mut Reader<'_>) -> Result<Vec<String>, Malformed> {
     (0..reader.count(4)?).map(|_| Ok(reader.text()?.to_owned())).collect()
 }
 
@@ -271,7 +307,7 @@ pub(super) fn encode_columns(writer: &mut Writer, columns: &[Column]) {
     }
 }
 
-fn encode_type(writer: &mut Writer, column_type: &ColumnType) {
+pub(super) fn encode_type(writer: &mut Writer, column_type: &ColumnType) {
     match column_type {
         ColumnType::Boolean => writer.u8(TAG_BOOLEAN),
         ColumnType::SmallInt => writer.u8(TAG_SMALL_INT),
@@ -290,6 +326,7 @@ fn encode_type(writer: &mut Writer, column_type: &ColumnType) {
         ColumnType::TimestampTz => writer.u8(TAG_TIMESTAMP_TZ),
         ColumnType::Interval => writer.u8(TAG_INTERVAL),
         ColumnType::Json => writer.u8(TAG_JSON),
+        ColumnType::Jsonb => writer.u8(TAG_JSONB),
         ColumnType::Uuid => writer.u8(TAG_UUID),
         ColumnType::List(item) => {
             writer.u8(TAG_LIST);
@@ -314,7 +351,7 @@ fn decode_columns(reader: &mut Reader<'_>, depth: usize) -> Result<Vec<Column>, 
     Ok(columns)
 }
 
-fn decode_type(reader: &mut Reader<'_>, depth: usize) -> Result<ColumnType, Malformed> {
+pub(super) fn decode_type(reader: &mut Reader<'_>, depth: usize) -> Result<ColumnType, Malformed> {
     if TYPE_DEPTH_MAX < depth {
         return Err(Malformed::inconsistent(format!(
             "types nest more than {TYPE_DEPTH_MAX} deep; store such values as JSON"
@@ -337,6 +374,7 @@ fn decode_type(reader: &mut Reader<'_>, depth: usize) -> Result<ColumnType, Malf
         TAG_TIMESTAMP_TZ => ColumnType::TimestampTz,
         TAG_INTERVAL => ColumnType::Interval,
         TAG_JSON => ColumnType::Json,
+        TAG_JSONB => ColumnType::Jsonb,
         TAG_UUID => ColumnType::Uuid,
         TAG_LIST => ColumnType::List(Box::new(decode_type(reader, depth + 1)?)),
         TAG_STRUCT => ColumnType::Struct(decode_columns(reader, depth + 1)?),

@@ -52,7 +52,10 @@ impl Meta {
             (false, false) => return MetaOutcome::SchemaRefused(SchemaRefusal::Unknown { name }),
             (true, _) => {}
         }
-        if self.table_names().any(|table| split_table_name(table).0 == name) {
+        let is_inside = |table: &str| split_table_name(table).0 == name;
+        if self.sequences.iter().any(|sequence| is_inside(&sequence.name))
+            || self.table_names().any(|table| split_table_name(table).0 == name)
+        {
             return MetaOutcome::SchemaRefused(SchemaRefusal::NotEmpty { name });
         }
         Arc::make_mut(&mut self.schemas).remove(&name);
@@ -76,7 +79,11 @@ impl Meta {
     }
 
     fn table_names(&self) -> impl Iterator<Item = &String> {
-        let foreign = self.foreign.keys().filter(|key| split_table_name(key).0 != PUBLIC);
+        let foreign = self
+            .foreign
+            .values()
+            .map(|object| &object.name)
+            .filter(|name| split_table_name(name).0 != PUBLIC);
         self.streams.keys().chain(self.views().keys()).chain(foreign)
     }
 }

@@ -1,7 +1,8 @@
 //! Finds the stream or view that the name of a Kafka topic stands for.
 //!
-//! A stream that declares the name of its topic is found under that name alone. Any other stream,
-//! and a view, is found under its own name and under every name that [folds](folded) to it.
+//! A stream that declares the name of its topic is found under that name, and under its own
+//! as an [alias](resolve_alias). Any other stream, and a view, is found under its own name and
+//! under every name that [folds](folded) to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,6 +32,15 @@ pub fn resolve(streams: &Streams, is_view: impl Fn(&str) -> bool, topic: &str) -
         declared(stream).is_none() && former_names.contains(&folded)
     });
     renamed.max_by_key(|stream| stream.id).map(|stream| stream.definition.name.clone())
+}
+
+/// Returns the stream whose own name is `name`, for a name that [`resolve`] does not know. That is
+/// no alias if the topic of another stream folds to it too, because a client could mean either.
+#[must_use]
+pub fn resolve_alias(streams: &Streams, name: &str) -> Option<String> {
+    let id = streams.get(name)?.id;
+    let mut others = streams.values().filter(|other| other.id != id).filter_map(|it| declared(it));
+    others.all(|topic| folded(topic) != name).then(|| name.to_owned())
 }
 
 /// Returns a topic's name in lower case, with `_` for `.` and `-`, and with a letter at its start.

@@ -14,9 +14,11 @@ use super::alter::AlterStream;
 use super::catalog::Meta;
 use super::command::MetaCommand;
 use super::foreign::{ForeignChange, ForeignCommand};
-use super::names::{PUBLIC, split_table_name};
+use super::names::{PUBLIC, check_name, split_table_name};
 use super::rename::RenameView;
 use super::tier::TierChange;
+use crate::foreign::ForeignKind;
+use crate::schema::partitioning::Partitioning;
 use crate::schema::topic::TopicOptions;
 use crate::view::Dialect;
 
@@ -93,8 +95,17 @@ pub const SPREAD_LINKS: u32 = 11;
 /// From this version on, a stream can declare the name, format and settings of its Kafka topic.
 pub const TOPIC_OPTIONS: u32 = 11;
 
+/// From this version on, sources keep the partitions or offsets of topics, and sinks write records.
+pub const TOPIC_COPIES: u32 = 11;
+
 /// From this version on, a partition lets a Kafka producer that it has forgotten resume.
 pub const RESUMED_PRODUCERS: u32 = 11;
+
+/// From this version on, consumers have grants, and passwords have verifiers for SCRAM-SHA-512.
+pub const KAFKA_ACCESS: u32 = 11;
+
+/// The version from which all nodes know the option `delivery` of a Kafka sink.
+pub const SINK_DELIVERY: u32 = 11;
 
 /// From this version on, a sink can post to a web address.
 const WEBHOOKS: u32 = 11;
@@ -118,12 +129,34 @@ pub const INHERITED_STATE: u32 = 11;
 /// From this version on, the catalog stores the plans of dataflows.
 pub const STORED_PLANS: u32 = 11;
 
+/// From this version on, a stream can gain partitions and choose its partitioner.
+const GROWTH: u32 = 11;
+
+/// From this version on, sessions can have advisory locks and temporary tables.
+pub const SESSIONS: u32 = 11;
+
+/// From this version on, the rows of a table are kept only by the replicas of their partition.
+pub const SLICES: u32 = 11;
+
 /// From this version on, a view can have a change log, and the frontiers of tables have epochs.
 pub const CHANGE_LOGS: u32 = 11;
 
 /// From this version on, views read the changes of other views and borrow the rows of tables, and
 /// any materialized view can have indexes.
 pub const SHARED_STATE: u32 = 11;
+
+/// From this version on, the shards of a view exchange rows, and their number can change.
+pub const STAGES: u32 = 11;
+/// From this version on, `JSONB` is a type of its own.
+pub const JSONB: u32 = 11;
+/// From this version on, the catalog has functions.
+pub const FUNCTIONS: u32 = 11;
+/// From this version on, every node can plan a materialized view that reads no table.
+pub const CONSTANT_VIEWS: u32 = 11;
+
+/// From this version on, the catalog has constraints, sequences, comments and declared types, and
+/// the names of tables can have capitals.
+pub const CONSTRAINTS: u32 = 11;
 
 /// A command requires a newer cluster version and was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -159,8 +192,24 @@ impl Meta {
 }
 
 fn check(spoken: u32, command: &MetaCommand) -> Result<(), ClusterVersionTooLow> {
-    let (what, needed) = required_version(command);
+    let (what, needed) = needs_constraints(command)
+        .map_or_else(|| required_version(command), |what| (what, CONSTRAINTS));
     if spoken < needed { Err(ClusterVersionTooLow { what, needed, spoken }) } else { Ok(()) }
+}
+
+/// Returns the name of a command with a name or a definition that needs [`CONSTRAINTS`].
+fn needs_constraints(command: &MetaCommand) -> Option<&'static str> {
+    if let MetaCommand::Owned { create, .. } = command {
+        return needs_constraints(create);
+    }
+    if let MetaCommand::AlterStream(AlterStream { definition, .. })
+    | MetaCommand::CreateStream { definition, .. } = command
+        && definition.schema.has_declarations()
+    {
+        return Some("use constraints or sequences");
+    }
+    let (_, name) = split_table_name(command.new_table_name()?);
+    check_name(name).is_err().then_some("use a name with capitals or a leading underscore")
 }
 
 fn has_former_queries(command: &MetaCommand) -> bool {
@@ -210,28 +259,33 @@ fn needs_tables(command: &MetaCommand) -> Option<&'static str> {
     }
 }
 
+fn required_by_sql(command: &MetaCommand) -> Option<(&'static str, u32)> {
+    if let MetaCommand::AlterStream(AlterStream { definition, .. })
+    | MetaCommand::CreateStream { definition, .. } = command
+        && definition.schema.columns().iter().any(|column| column.column_type.has_jsonb())
+    {
+        return Some(("store a JSONB column", JSONB));
+    }
+    let MetaCommand::Foreign(foreign) = command else { return None };
+    (foreign.change.kind() == ForeignKind::Function).then_some(("create function", FUNCTIONS))
+}
+
+fn required_by_view_options(command: &MetaCommand) -> Option<(&'static str, u32)> {
+    let MetaCommand::CreateView { definition, .. } = command else { return None };
+    if definition.options.has_stages() {
+        return Some(("create view whose shards exchange rows", STAGES));
+    }
+    if needs_watermarks(command) {
+        return Some(("create view with a horizon or idle_after", WATERMARKS));
+    }
+    definition.options.change_log.as_ref().map(|_| ("create view with a history", CHANGE_LOGS))
+}
+
 /// Returns a command's name and minimum cluster version. If an encoding inside a command is
 /// extended, the extended encoding counts as a separate kind of command.
 fn required_version(command: &MetaCommand) -> (&'static str, u32) {
-    if has_former_queries(command) {
-        return ("check the queries of views", VIEW_BINDINGS);
-    }
-    if needs_watermarks(command) {
-        return ("create view with a horizon or idle_after", WATERMARKS);
-    }
-    if let MetaCommand::CreateView { definition, .. } = command
-        && definition.options.change_log.is_some()
-    {
-        return ("create view with a history", CHANGE_LOGS);
-    }
-    if let MetaCommand::AlterStream(AlterStream { definition, .. })
-    | MetaCommand::CreateStream { definition, .. } = command
-        && *definition.schema.topic() != TopicOptions::default()
-    {
-        return ("store the name or format of a Kafka topic", TOPIC_OPTIONS);
-    }
-    if has_local_retention(command) {
-        return ("set local_retention", FEDERATION);
+    if let Some(required) = required_by_extension(command) {
+        return required;
     }
     if let Some(what) = needs_tables(command) {
         return (what, TABLES);
@@ -244,7 +298,10 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         }
         MetaCommand::Holds(_) => ("hold or release events", DATAFLOW_HISTORY),
         MetaCommand::Inherit(_) => ("keep the history of a changed view", INHERITED_STATE),
+        MetaCommand::Session(_) => ("use advisory locks or temporary tables", SESSIONS),
         MetaCommand::StorePlan(_) => ("store the plan of a view", STORED_PLANS),
+        MetaCommand::Object(_) => ("use sequences or comments", CONSTRAINTS),
+        MetaCommand::Growth(_) => ("add partitions", GROWTH),
         MetaCommand::Tier { .. } => ("use tiered storage", FEDERATION),
         MetaCommand::Foreign(ForeignCommand {
             change: ForeignChange::Create(definition) | ForeignChange::Replace(definition),
@@ -272,6 +329,9 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::IndexView { .. } => ("change the indexes of a view", TABLES),
         MetaCommand::CreateStream { definition, .. } if !definition.schema.is_plain() => {
             ("create stream with column options or an input policy", SCHEMA_CHANGES)
+        }
+        MetaCommand::CreateView { definition, .. } if definition.options.extends.is_some() => {
+            ("add columns to a view that others contain", SHARED_STATE)
         }
         MetaCommand::CreateView { definition, .. } if definition.options.layered => {
             ("create view over the changes of other views", SHARED_STATE)
@@ -326,7 +386,36 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
     }
 }
 
+/// Returns the name and the version of a command that has an extended encoding.
+fn required_by_extension(command: &MetaCommand) -> Option<(&'static str, u32)> {
+    if let MetaCommand::AlterStream(AlterStream { definition, .. })
+    | MetaCommand::CreateStream { definition, .. } = command
+        && *definition.schema.partitioning() != Partitioning::default()
+    {
+        return Some(("add partitions, or set partitioner or everywhere", GROWTH));
+    }
+    if has_former_queries(command) {
+        return Some(("check the queries of views", VIEW_BINDINGS));
+    }
+    if let Some(required) = required_by_view_options(command).or_else(|| required_by_sql(command)) {
+        return Some(required);
+    }
+    if let MetaCommand::AlterStream(AlterStream { definition, .. })
+    | MetaCommand::CreateStream { definition, .. } = command
+        && *definition.schema.topic() != TopicOptions::default()
+    {
+        return Some(("store the name or format of a Kafka topic", TOPIC_OPTIONS));
+    }
+    if has_local_retention(command) {
+        return Some(("set local_retention", FEDERATION));
+    }
+    None
+}
+
 fn required_for_access(command: &AccessCommand) -> (&'static str, u32) {
+    if let Some(what) = command.needs_kafka_access() {
+        return (what, KAFKA_ACCESS);
+    }
     match command.needs_row_security() {
         Some(what) => (what, ROW_SECURITY),
         None if command.names_schema() => ("change access to a schema", POSTGRES_DIALECT),

@@ -6,14 +6,16 @@
 //! definition: name text | query text | materialized flag | reads: list of text
 //!             | folds: optional u64 | retention: optional u64 | lateness u64
 //!             | emit_final_after: optional u64 | dataflow | layered | delays | log | dialect
-//!             | on_error u8, 1 quarantine, 2 park
+//!             | extends | on_error u8, 1 quarantine, 2 park
 //! dataflow:   nothing, or: 4 u8, or: 5 u8 | indexes: list of index,
 //!             or: 6 u8 | shards u32 | replicas u32,
+//!             or: 20 u8 | shards u32 | replicas u32 | broadcast: list of u64 | indexes,
 //!             or for a view that is no dataflow: 9 u8 | indexes: list of index
 //! layered:    nothing, or: 10 u8
 //! delays:     nothing, or: 7 u8 | final_after: optional u64 | idle_after: optional u64
 //! log:        nothing, or: 8 u8 | id u64 | history u64 | renewed_at i64
 //! dialect:    nothing for the original one, or: 3 u8 | time_zone text
+//! extends:    nothing, or: 11 u8 | view id u64
 //! view:       id u64 | created_at i64 | definition
 //! ```
 //!
@@ -26,7 +28,7 @@ use crate::codec::{Malformed, Reader, Writer};
 use crate::ids::{StreamId, ViewId};
 use crate::index::{decode_indexes, encode_indexes};
 use crate::time::Time;
-use crate::view::{ChangeLog, Sharding};
+use crate::view::{ChangeLog, Sharding, StageOptions};
 use crate::view::{
     Dialect, OPTION_DURATION_MAX, OnError, QUERY_BYTES_MAX, View, ViewDefinition, ViewOptions,
 };
@@ -46,6 +48,8 @@ const DELAYS: u8 = 7;
 const CHANGE_LOG: u8 = 8;
 const INDEXES: u8 = 9;
 const LAYERED: u8 = 10;
+const EXTENDS: u8 = 11;
+const STAGED_DATAFLOW: u8 = 20;
 
 /// A view validation error. It is permanent: the definition must be changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -150,7 +154,8 @@ pub fn check_view(definition: &ViewDefinition) -> Result<(), InvalidView> {
     }
     if let Some(Sharding { shards, replicas }) = options.sharding {
         let is_in_range = (1..=Sharding::SHARDS_MAX).contains(&shards) && replicas != 0;
-        if !is_in_range || !options.dataflow || !options.indexes.is_empty() {
+        let has_unusable_index = !options.has_stages() && !options.indexes.is_empty();
+        if !is_in_range || !options.dataflow || has_unusable_index {
             return Err(InvalidView::Shards { name: named() });
         }
     }
@@ -186,9 +191,14 @@ pub fn encode_view_definition(writer: &mut Writer, definition: &ViewDefinition) 
     writer.u64(micros(options.lateness));
     encode_optional(writer, options.emit_final_after.map(micros));
     if let Some(Sharding { shards, replicas }) = options.sharding {
-        writer.u8(SHARDED_DATAFLOW);
+        writer.u8(if options.has_stages() { STAGED_DATAFLOW } else { SHARDED_DATAFLOW });
         writer.u32(shards);
         writer.u32(replicas);
+        if let Some(StageOptions { broadcast }) = &options.stages {
+            writer.count(broadcast.len());
+            broadcast.iter().for_each(|table| writer.u64(table.0));
+            encode_indexes(writer, &options.indexes);
+        }
     } else if !options.indexes.is_empty() {
         writer.u8(if options.dataflow { INDEXED_DATAFLOW } else { INDEXES });
         encode_indexes(writer, &options.indexes);
@@ -211,6 +221,10 @@ pub fn encode_view_definition(writer: &mut Writer, definition: &ViewDefinition) 
         writer.u8(POSTGRES);
         writer.text(time_zone);
     }
+    if let Some(former) = options.extends {
+        writer.u8(EXTENDS);
+        writer.u64(former.0);
+    }
     writer.u8(match options.on_error {
         OnError::Quarantine => QUARANTINE,
         OnError::Park => PARK,
@@ -231,12 +245,15 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
     let lateness = Duration::from_micros(reader.u64()?);
     let emit_final_after = decode_optional(reader)?.map(Duration::from_micros);
     let (mut at, mut tag) = (reader.position(), reader.u8()?);
-    let dataflow = matches!(tag, DATAFLOW | INDEXED_DATAFLOW | SHARDED_DATAFLOW);
+    let dataflow = matches!(tag, DATAFLOW | INDEXED_DATAFLOW | SHARDED_DATAFLOW | STAGED_DATAFLOW);
     let sharding = match tag {
-        SHARDED_DATAFLOW => Some(Sharding { shards: reader.u32()?, replicas: reader.u32()? }),
+        SHARDED_DATAFLOW | STAGED_DATAFLOW => {
+            Some(Sharding { shards: reader.u32()?, replicas: reader.u32()? })
+        }
         _ => None,
     };
-    let has_indexes = matches!(tag, INDEXED_DATAFLOW | INDEXES);
+    let stages = (tag == STAGED_DATAFLOW).then(|| decode_stages(reader)).transpose()?;
+    let has_indexes = matches!(tag, INDEXED_DATAFLOW | INDEXES | STAGED_DATAFLOW);
     let indexes = if has_indexes { decode_indexes(reader)? } else { Vec::new() };
     if tag == INDEXES && indexes.is_empty() {
         return Err(Malformed::inconsistent("the indexes of a view are empty"));
@@ -268,6 +285,11 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
         dialect = Dialect::Postgres { time_zone: reader.text()?.to_owned() };
         (at, tag) = (reader.position(), reader.u8()?);
     }
+    let mut extends = None;
+    if tag == EXTENDS {
+        extends = Some(ViewId(reader.u64()?));
+        (at, tag) = (reader.position(), reader.u8()?);
+    }
     let on_error = match tag {
         QUARANTINE => OnError::Quarantine,
         PARK => OnError::Park,
@@ -281,10 +303,12 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
         lateness,
         emit_final_after,
         on_error,
+        extends,
         dataflow,
         layered,
         indexes,
         sharding,
+        stages,
         final_after,
         idle_after,
         change_log,
@@ -292,6 +316,11 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
     let definition = ViewDefinition { name, query, materialized, reads, folds, options, dialect };
     check_view(&definition).map_err(|invalid| Malformed::inconsistent(invalid.to_string()))?;
     Ok(definition)
+}
+
+fn decode_stages(reader: &mut Reader<'_>) -> Result<StageOptions, Malformed> {
+    let tables = (0..reader.count(8)?).map(|_| reader.u64().map(StreamId));
+    Ok(StageOptions { broadcast: tables.collect::<Result<_, _>>()? })
 }
 
 /// Writes one generation of a view.
@@ -386,7 +415,7 @@ mod tests {
         assert!(bytes.ends_with(&log));
         assert_eq!(decode_view_definition(&mut Reader::new(&bytes)).as_ref(), Ok(&definition));
 
-        // A layered dataflow, and a view with an index that is no dataflow.
+        // A layered dataflow, an extension, and a view with an index that is no dataflow.
         let column = IndexColumn { name: "n".into(), descending: true, nulls_first: false };
         let indexes = vec![IndexDefinition { name: "i".into(), columns: vec![column] }];
         let mut writer = Writer::new();
@@ -394,9 +423,17 @@ mod tests {
         let indexed = [&[9], &writer.finish()[..], &[1]].concat();
         let none = ViewOptions::default;
         let layered = ViewOptions { dataflow: true, layered: true, ..none() };
-        for (options, end) in
-            [(layered, vec![4, 10, 1]), (ViewOptions { indexes, ..none() }, indexed)]
-        {
+        let extension = ViewOptions { extends: Some(ViewId(7)), ..none() };
+        let sharding = Some(Sharding { shards: 3, replicas: 2 });
+        let stages = Some(StageOptions { broadcast: vec![StreamId(6)] });
+        let staged = ViewOptions { dataflow: true, sharding, stages, ..none() };
+        let shards = [vec![20], [3_u32, 2, 1, 6, 0, 0].map(u32::to_le_bytes).concat(), vec![1]];
+        for (options, end) in [
+            (layered, vec![4, 10, 1]),
+            (staged, shards.concat()),
+            (extension, vec![11, 7, 0, 0, 0, 0, 0, 0, 0, 1]),
+            (ViewOptions { indexes, ..none() }, indexed),
+        ] {
             definition.options = options;
             let mut writer = Writer::new();
             encode_view_definition(&mut writer, &definition);

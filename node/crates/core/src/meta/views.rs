@@ -92,7 +92,7 @@ impl Views {
     }
 
     pub fn create(&mut self, command: CreateView, streams: &Streams) -> MetaOutcome {
-        let CreateView { definition, if_not_exists, or_replace, created_at } = command;
+        let CreateView { mut definition, if_not_exists, or_replace, created_at } = command;
         let name = definition.name.clone();
         if streams.contains_key(&name) {
             return MetaOutcome::NameTaken { name, what: TableKind::Stream };
@@ -110,7 +110,11 @@ impl Views {
         if let Some(name) = self.unknown_read(&definition, streams) {
             return MetaOutcome::ReadsUnknown { name };
         }
-        let view = self.begin(definition, created_at);
+        let extended = definition.options.extends.take();
+        if extended.is_some() && extended != self.entries.get(&name).map(|it| it.current.id) {
+            return MetaOutcome::GuardOutdated;
+        }
+        let mut view = self.begin(definition, created_at);
         if !exists {
             let built = !needs_building(&view);
             let entry = ViewEntry { current: view.clone(), next: None, built, resumed: 0 };
@@ -118,6 +122,9 @@ impl Views {
             return MetaOutcome::ViewCreated(view);
         }
         let entry = self.entries.get_mut(&name).expect("checked above");
+        if extended.is_some() {
+            Arc::make_mut(&mut view).stand_in_for(&entry.current);
+        }
         let abandoned = entry.next.take();
         if needs_building(&view) {
             entry.next = Some(view.clone());
@@ -136,7 +143,13 @@ impl Views {
         let Some(entry) = self.entries.get_mut(&name) else {
             return MetaOutcome::ViewUnknown { name };
         };
-        if let Some(next) = entry.next.take_if(|next| next.id == id) {
+        if let Some(mut next) = entry.next.take_if(|next| next.id == id) {
+            // A view keeps the log that it has got while its other shards were built.
+            let former = &entry.current.definition;
+            if next.inherits_into_shards() && next.definition.query == former.query {
+                let log = &mut Arc::make_mut(&mut next).definition.options.change_log;
+                *log = log.or(former.options.change_log);
+            }
             let replaced = std::mem::replace(&mut entry.current, next);
             entry.built = true;
             return MetaOutcome::ViewSwitched {
@@ -295,7 +308,7 @@ impl Views {
             let options = &view.definition.options;
             let has_rows =
                 options.dataflow || view.definition.materialized && SHARED_STATE <= version;
-            view.definition.name == name && has_rows && options.sharding.is_none()
+            view.definition.name == name && has_rows && !options.has_filtered_shards()
         };
         if !self.entries.values().flat_map(generations).any(|view| concerns(view)) {
             return MetaOutcome::ViewUnknown { name };

@@ -15,6 +15,10 @@
 //! kind 6, exempt: end u64 | newest event i64
 //! kind 7, transact: an entry, as in `transaction/codec.rs`
 //! kind 8, hold:   serial u64
+//! kind 20, routed append: routing u32 | as kind 1
+//! kind 21, split: routing u32 | now i64
+//! kind 22, inherit: routing u32 | end u64 | time i64 | producers, as in a checkpoint
+//!                 | has applied an expire command flag
 //! ```
 //!
 //! The payload starts at a multiple of 64 bytes, so an Arrow reader can use the columns in place if
@@ -23,8 +27,11 @@
 use bytes::Bytes;
 
 use super::retention::Exempt;
+use super::split::Parent;
 use crate::codec::{Malformed, Reader, Writer};
-use crate::ids::{Epoch, Offset, ProducerId, Sequence};
+use crate::growth::Routing;
+use crate::ids::{Epoch, Offset, ProducerId};
+pub use crate::producer_sequence::ProducerSequence;
 use crate::replica::CorruptCommand;
 use crate::time::Time;
 use crate::transaction::Entry;
@@ -34,6 +41,18 @@ use crate::transaction::Entry;
 pub enum Command {
     /// Appends events.
     Append(Append),
+    /// Appends events to a stream that has grown.
+    Routed(Routing, Append),
+    /// Refuses the writes of earlier routings from now on. The owner repeats it until it has fixed
+    /// the split, for which staged transactions must be decided.
+    Split {
+        /// The new routing.
+        routing: Routing,
+        /// The leader's clock.
+        now: Time,
+    },
+    /// Gives a new partition the state of its parent. Only the first such command counts.
+    Inherit(Parent),
     /// Advances the log start offset, discarding the events before `start`.
     Retain {
         /// The first offset to keep.
@@ -96,20 +115,6 @@ pub struct Part {
     pub event_count: u32,
 }
 
-/// The producer id, epoch and sequence number that make an append idempotent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProducerSequence {
-    /// The producer's id.
-    pub producer: ProducerId,
-    /// The producer's epoch.
-    pub epoch: Epoch,
-    /// The batch's sequence number.
-    pub sequence: Sequence,
-    /// The producer's position in its source after this batch. Stored and returned, but never
-    /// interpreted.
-    pub position: u64,
-}
-
 /// Maximum number of sub-batches in one append. It exceeds the number of callers that wait on one
 /// partition at a time, and fits the `u16` in the encoding.
 pub const PARTS_MAX: usize = 16_384;
@@ -126,6 +131,9 @@ const KIND_EXPIRE: u8 = 5;
 const KIND_EXEMPT: u8 = 6;
 const KIND_TRANSACT: u8 = 7;
 const KIND_HOLD: u8 = 8;
+const KIND_ROUTED: u8 = 20;
+const KIND_SPLIT: u8 = 21;
+const KIND_INHERIT: u8 = 22;
 
 const HEADER_BYTES: usize = 16;
 const PART_BYTES_MIN: usize = 5;
@@ -136,7 +144,19 @@ impl Command {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
-            Command::Append(append) => append.encode(),
+            Command::Append(append) => append.encode(None),
+            Command::Routed(routing, append) => append.encode(Some(*routing)),
+            Command::Split { routing, now } => {
+                let mut writer = begin(KIND_SPLIT, HEADER_BYTES);
+                writer.u32(routing.0);
+                writer.i64(now.0);
+                writer.finish()
+            }
+            Command::Inherit(parent) => {
+                let mut writer = begin(KIND_INHERIT, 2 * HEADER_BYTES);
+                parent.encode(&mut writer);
+                writer.finish()
+            }
             Command::Retain { start } => {
                 let mut writer = begin(KIND_RETAIN, HEADER_BYTES);
                 writer.u64(start.0);
@@ -192,10 +212,22 @@ impl Append {
         self.parts.iter().map(|part| u64::from(part.event_count)).sum()
     }
 
-    fn encode(&self) -> Bytes {
+    /// Returns the command for events with this routing.
+    #[must_use]
+    pub fn routed(self, routing: Routing) -> Command {
+        if routing == Routing::default() {
+            Command::Append(self)
+        } else {
+            Command::Routed(routing, self)
+        }
+    }
+
+    fn encode(&self, routing: Option<Routing>) -> Bytes {
         assert!(self.parts.len() <= PARTS_MAX, "the shell splits appends at PARTS_MAX parts");
         let head_bytes = HEADER_BYTES + PART_BYTES_MAX * self.parts.len() + PAYLOAD_ALIGNMENT;
-        let mut writer = begin(KIND_APPEND, head_bytes + self.payload.len());
+        let kind = if routing.is_some() { KIND_ROUTED } else { KIND_APPEND };
+        let mut writer = begin(kind, head_bytes + size_of::<Routing>() + self.payload.len());
+        routing.iter().for_each(|routing| writer.u32(routing.0));
         writer.u16(u16::try_from(self.parts.len()).expect("PARTS_MAX fits"));
         writer.count(self.payload.len());
         writer.i64(self.appended_at.0);
@@ -203,10 +235,7 @@ impl Append {
             writer.flag(part.producer.is_some());
             writer.u32(part.event_count);
             if let Some(stamp) = &part.producer {
-                writer.u64(stamp.producer.0);
-                writer.u32(stamp.epoch.0);
-                writer.u64(stamp.sequence.0);
-                writer.u64(stamp.position);
+                stamp.encode(&mut writer);
             }
         }
         if !self.payload.is_empty() {
@@ -230,6 +259,9 @@ fn decode(bytes: &Bytes) -> Result<Command, Malformed> {
     let at = reader.position();
     let command = match reader.u8()? {
         KIND_APPEND => Command::Append(decode_append(&mut reader, bytes)?),
+        KIND_ROUTED => Command::Routed(Routing(reader.u32()?), decode_append(&mut reader, bytes)?),
+        KIND_SPLIT => Command::Split { routing: Routing(reader.u32()?), now: Time(reader.i64()?) },
+        KIND_INHERIT => Command::Inherit(Parent::decode(&mut reader)?),
         KIND_RETAIN => Command::Retain { start: Offset(reader.u64()?) },
         KIND_HOLD => Command::Hold { serial: reader.u64()? },
         KIND_CLOCK => Command::Clock { now: Time(reader.i64()?) },
@@ -298,11 +330,6 @@ fn decode_part(reader: &mut Reader<'_>) -> Result<Part, Malformed> {
     if !stamped {
         return Ok(Part { producer: None, event_count });
     }
-    let stamp = ProducerSequence {
-        producer: ProducerId(reader.u64()?),
-        epoch: Epoch(reader.u32()?),
-        sequence: Sequence(reader.u64()?),
-        position: reader.u64()?,
-    };
+    let stamp = ProducerSequence::decode(reader)?;
     Ok(Part { producer: Some(stamp), event_count })
 }

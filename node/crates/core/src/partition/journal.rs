@@ -50,10 +50,11 @@ impl Journal {
     /// Records the next command that the partition has applied.
     pub fn record(&mut self, command: &Command, outcome: &Outcome) {
         match (command, outcome) {
-            (Command::Append(append), Outcome::Appended(appended)) => {
+            (Command::Append(append) | Command::Routed(_, append), Outcome::Appended(appended)) => {
                 let time = append.appended_at;
                 for (part, outcome) in append.parts.iter().zip(&appended.parts) {
                     if let Some(stamp) = part.producer
+                        && stamp.producer.of_mirror().is_none()
                         && let PartOutcome::Appended { first, end } = *outcome
                     {
                         self.changes.push(Change::Batch { stamp, first, end, time });

@@ -29,16 +29,19 @@
 pub mod command;
 pub mod journal;
 mod kafka_sequence;
-pub mod producers;
+pub mod mirror;
+mod producers;
 pub mod retention;
 pub mod seal;
+mod split;
 pub mod state;
 
 pub use command::{Append, Command, Part, ProducerSequence};
 pub use journal::Journal;
 pub use producers::{
-    BatchMetadata, NO_EPOCH, PRODUCER_IDLE_MAX, ProducerState, RECENT_BATCHES_MAX,
+    BatchMetadata, NO_EPOCH, PRODUCER_IDLE_MAX, ProducerState, RECENT_BATCHES_MAX, SequenceCheck,
     is_partially_expired, resume_range,
 };
 pub use seal::SealPolicy;
+pub use split::Parent;
 pub use state::{Appended, LoadChange, Outcome, PartOutcome, Partition, Release};

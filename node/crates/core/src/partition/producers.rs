@@ -87,8 +87,9 @@ pub struct BatchMetadata {
 
 /// The result of checking a batch's epoch and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SequenceCheck {
-    /// The batch is next in sequence. Append it, then call [`Producers::applied`].
+#[expect(missing_docs, reason = "the variants describe their fields")]
+pub enum SequenceCheck {
+    /// The batch is next in sequence.
     Next,
     /// The batch was already appended.
     Duplicate { offsets: Option<(Offset, Offset)> },
@@ -134,6 +135,25 @@ pub(super) struct Producers {
 }
 
 impl ProducerState {
+    /// Checks a batch's epoch and sequence number.
+    #[must_use]
+    pub fn check(&self, stamp: &ProducerSequence) -> SequenceCheck {
+        if stamp.producer.is_kafka() {
+            return kafka_sequence::check(self, stamp);
+        }
+        if stamp.epoch < self.epoch {
+            return SequenceCheck::Fenced { current: self.epoch };
+        }
+        if stamp.sequence < self.next {
+            let offsets = self.find(stamp.sequence).map(|batch| (batch.first, batch.end));
+            return SequenceCheck::Duplicate { offsets };
+        }
+        if stamp.sequence == self.next {
+            return SequenceCheck::Next;
+        }
+        SequenceCheck::OutOfSequence { expected: self.next }
+    }
+
     /// Returns true if the partition has appended the batch with this stamp.
     #[must_use]
     pub fn has_appended(&self, stamp: &ProducerSequence) -> bool {
@@ -185,22 +205,8 @@ impl Producers {
                 Sequence(_) => SequenceCheck::OutOfSequence { expected: Sequence(0) },
             };
         };
-        if stamp.producer.is_kafka() {
-            known.epoch = known.epoch.max(stamp.epoch);
-            return kafka_sequence::check(known, stamp);
-        }
-        if stamp.epoch < known.epoch {
-            return SequenceCheck::Fenced { current: known.epoch };
-        }
-        known.epoch = stamp.epoch;
-        if stamp.sequence < known.next {
-            let offsets = known.find(stamp.sequence).map(|batch| (batch.first, batch.end));
-            return SequenceCheck::Duplicate { offsets };
-        }
-        if stamp.sequence == known.next {
-            return SequenceCheck::Next;
-        }
-        SequenceCheck::OutOfSequence { expected: known.next }
+        known.epoch = known.epoch.max(stamp.epoch);
+        known.check(stamp)
     }
 
     /// Records a batch that was accepted as [`SequenceCheck::Next`].
@@ -241,6 +247,17 @@ impl Producers {
             window: VecDeque::new(),
             last_appended_at: now,
         })
+    }
+
+    /// Returns the producers of clients as a new partition has them: with batches that are empty.
+    pub fn for_child(&self) -> Producers {
+        let mut inherited = self.clone();
+        inherited.by_id.retain(|id, _| id.is_kafka() || !id.is_node());
+        for batch in inherited.by_id.values_mut().flat_map(|state| &mut state.window) {
+            batch.first = Offset::ZERO;
+            batch.end = Offset::ZERO;
+        }
+        inherited
     }
 
     /// Removes the idle producers that expire without being listed.

@@ -1,4 +1,4 @@
-//! Time-based retention.
+//! Retention by time and by size.
 //!
 //! As in Kafka, retention deletes whole segments from the front of the partition once their newest
 //! event is older than the retention period. It stops at the first segment that has not expired, so
@@ -89,6 +89,18 @@ pub fn start_after(
         kept_from = kept_from.max(segment.end);
     }
     kept_from
+}
+
+/// Returns how many leading segments can go while `kept_bytes` remain in the others.
+#[must_use]
+pub fn count_beyond(sizes: impl DoubleEndedIterator<Item = u64>, kept_bytes: u64) -> usize {
+    let mut later_bytes = 0;
+    let is_kept = |bytes: &u64| {
+        let is_needed = later_bytes < kept_bytes;
+        later_bytes += bytes;
+        is_needed
+    };
+    sizes.rev().skip_while(is_kept).count()
 }
 
 #[cfg(test)]

@@ -3,16 +3,18 @@
 //! Checkpoint layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! version u8 = 1 to 4 | start u64 | end u64 | time i64 | producer count u32
+//! version u8 = 1 to 5 | start u64 | end u64 | time i64 | producer count u32
 //! each producer: id u64 | epoch u32 | next u64 | last_appended_at i64 | batch count u32
 //! each batch:    sequence u64 | first u64 | end u64 | position u64
 //! version 3:     has applied an expire command flag | exempt end u64 | newest event i64
 //! version 4:     the same flag | has exempt events flag | if so, the same two fields
 //!                | a participant, as in `transaction/codec.rs` | logged hold u64
+//! version 5:     as version 4 | routing u32 | has a split flag | if so, its offset u64
 //! ```
 //!
 //! Version 2 has the layout of version 1, and marks a partition that has applied an expire command.
 //! Version 3 is written only after an exempt command, and version 4 after a transaction or a hold.
+//! Version 5 is written only in a stream that has grown.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -22,13 +24,16 @@ use bytes::Bytes;
 use super::command::{Append, Command, Part, decode_exempt, encode_exempt};
 use super::producers::{ProducerState, Producers, SequenceCheck};
 use super::retention::Exempt;
+use super::split::Split;
 use crate::codec::{Malformed, Reader, Writer};
+use crate::growth::Routing;
 use crate::ids::{Epoch, Index, Offset, ProducerId, Sequence};
 use crate::replica::{CorruptCheckpoint, CorruptCommand, Machine};
 use crate::time::Time;
 use crate::transaction::{Entry, Participant, Piece, Step, TransactionId};
 
-const CHECKPOINT_VERSION: u8 = 4;
+const CHECKPOINT_VERSION: u8 = 5;
+const VERSION_WITHOUT_SPLIT: u8 = 4;
 const VERSION_WITHOUT_TRANSACTIONS: u8 = 3;
 const VERSION_WITHOUT_EXEMPT: u8 = 2;
 const VERSION_EXPIRING_ALL: u8 = 1;
@@ -48,6 +53,7 @@ pub struct Partition {
     pub(super) exempt: Option<Exempt>,
     pub(super) transactions: Participant,
     pub(super) logged_hold: u64,
+    pub(super) split: Split,
 }
 
 /// The result of applying a command.
@@ -55,7 +61,8 @@ pub struct Partition {
 pub enum Outcome {
     /// Each sub-batch was appended, deduplicated or rejected.
     Appended(Appended),
-    /// An append had no effect, because a [load](crate::transaction::Load) has the next offsets.
+    /// An append had no effect, because a [load](crate::transaction::Load) has the next offsets,
+    /// or because the partition has split since it was routed.
     Locked,
     /// Steps of transactions were applied.
     Transacted {
@@ -241,7 +248,21 @@ impl Partition {
     }
 
     /// Applies a step, and returns what it has done to the events of a load.
-    fn apply_step(&mut self, id: TransactionId, step: Step) -> Option<LoadChange> {
+    fn apply_step(&mut self, id: TransactionId, mut step: Step) -> Option<LoadChange> {
+        // The routing counts only here, so a staged write does not keep it.
+        if let Step::Prepare(write) = &mut step
+            && std::mem::take(&mut write.routing) < self.routing()
+        {
+            step = Step::Refuse;
+        }
+        // Only one transaction may write a producer's batch.
+        if let Step::Prepare(write) = &step
+            && let Some(stamp) = &write.stamp
+            && (self.transactions.has_batch_of(stamp.producer)
+                || self.producers.check(stamp, self.time) != SequenceCheck::Next)
+        {
+            step = Step::Refuse;
+        }
         let before = self.transactions.load();
         let piece = if let Step::Stage(_, piece) = &step { Some(piece.clone()) } else { None };
         if let Some(committed_at) = self.transactions.apply(id, step, self.time) {
@@ -266,6 +287,12 @@ impl Partition {
             let last = Piece { event_count: write.event_count, payload: write.payload };
             let pieces = earlier.into_iter().chain([last]);
             let pieces = pieces.map(|piece| self.append_piece(piece, committed_at)).collect();
+            // A newer epoch may have been told that this sequence number is free.
+            if let Some(stamp) = &write.stamp
+                && self.producers.check(stamp, self.time) == SequenceCheck::Next
+            {
+                self.producers.applied(stamp, loaded.start, self.end, self.time);
+            }
             let is_shared = 1 < write.participants.len();
             released.push(Release { committed_at, is_shared, loaded, pieces });
         }
@@ -289,8 +316,10 @@ impl Partition {
     }
 
     fn checkpoint_version(&self) -> u8 {
-        if self.transactions != Participant::default() || self.logged_hold != 0 {
+        if self.split != Split::default() {
             CHECKPOINT_VERSION
+        } else if self.transactions != Participant::default() || self.logged_hold != 0 {
+            VERSION_WITHOUT_SPLIT
         } else if self.exempt.is_some() {
             VERSION_WITHOUT_TRANSACTIONS
         } else if self.producers.keeps_named {
@@ -298,6 +327,13 @@ impl Partition {
         } else {
             VERSION_EXPIRING_ALL
         }
+    }
+
+    fn admit(&mut self, routing: Routing, append: Append) -> Outcome {
+        if routing < self.routing() || self.transactions.load().is_some() {
+            return Outcome::Locked;
+        }
+        Outcome::Appended(self.append(append))
     }
 
     fn append(&mut self, append: Append) -> Appended {
@@ -328,6 +364,9 @@ impl Partition {
             self.end = end;
             return PartOutcome::Appended { first, end };
         };
+        if let Some(named) = stamp.producer.of_mirror() {
+            return self.append_mirrored(named, stamp, part.event_count.into());
+        }
         match self.producers.check(stamp, self.time) {
             SequenceCheck::Next => {
                 self.producers.applied(stamp, first, end, self.time);
@@ -367,8 +406,16 @@ impl Machine for Partition {
 
     fn apply(&mut self, _index: Index, command: &Bytes) -> Result<Outcome, CorruptCommand> {
         match Command::decode(command)? {
-            Command::Append(_) if self.transactions.load().is_some() => Ok(Outcome::Locked),
-            Command::Append(append) => Ok(Outcome::Appended(self.append(append))),
+            Command::Append(append) => Ok(self.admit(Routing::default(), append)),
+            Command::Routed(routing, append) => Ok(self.admit(routing, append)),
+            Command::Split { routing, now } => {
+                self.split(routing, now);
+                Ok(Outcome::Clock)
+            }
+            Command::Inherit(parent) => {
+                self.inherit(parent);
+                Ok(Outcome::Clock)
+            }
             Command::Transact(entry) => Ok(self.transact(entry)),
             Command::Retain { start } => Ok(Outcome::Retained { start: self.retain(start) }),
             Command::Hold { serial } => {
@@ -406,15 +453,18 @@ impl Machine for Partition {
         if VERSION_WITHOUT_EXEMPT < version {
             writer.flag(self.producers.keeps_named);
         }
-        if version == CHECKPOINT_VERSION {
+        if VERSION_WITHOUT_SPLIT <= version {
             writer.flag(self.exempt.is_some());
         }
         if let Some(exempt) = self.exempt {
             encode_exempt(&mut writer, exempt);
         }
-        if version == CHECKPOINT_VERSION {
+        if VERSION_WITHOUT_SPLIT <= version {
             self.transactions.encode(&mut writer);
             writer.u64(self.logged_hold);
+        }
+        if version == CHECKPOINT_VERSION {
+            self.split.encode(&mut writer);
         }
         writer.finish()
     }
@@ -442,13 +492,15 @@ fn restore(bytes: &[u8]) -> Result<Partition, Malformed> {
     }
     let mut transactions = Participant::default();
     let mut logged_hold = 0;
-    if version == CHECKPOINT_VERSION {
+    if VERSION_WITHOUT_SPLIT <= version {
         transactions = Participant::decode(&mut reader)?;
         logged_hold = reader.u64()?;
     }
+    let split =
+        if version == CHECKPOINT_VERSION { Split::decode(&mut reader)? } else { Split::default() };
     reader.end()?;
     if end < start {
         return Err(Malformed::inconsistent(format!("start {start} is after end {end}")));
     }
-    Ok(Partition { start, end, time, producers, exempt, transactions, logged_hold })
+    Ok(Partition { start, end, time, producers, exempt, transactions, logged_hold, split })
 }

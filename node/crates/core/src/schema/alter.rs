@@ -1,15 +1,17 @@
 //! The changes that `ALTER STREAM` makes to a definition.
 //!
 //! No change touches a stored event. Each must therefore leave every stored value readable: a type
-//! only widens, a column only becomes nullable, and a new column has a value for earlier events.
+//! only widens, a stream's column only becomes nullable, and a new column has a value for earlier
+//! events.
 
 use bytes::Bytes;
 
+use super::TableOptions;
 use super::{
     Column, ColumnType, Computed, DeletedEvents, EpochUnit, History, InputPolicy, InvalidSchema,
     StoredColumn, StreamSchema, UnknownFields,
 };
-use crate::index::IndexChange;
+use crate::index::{IndexChange, IndexDefinition};
 
 /// The number of former names that are remembered for a column, for a stream, and for a stream's
 /// dropped columns. The oldest is forgotten first.
@@ -33,6 +35,8 @@ pub enum SchemaChange {
     WidenColumn(usize, ColumnType),
     /// Allows nulls in the column at this index.
     DropNotNull(usize),
+    /// Forbids nulls in the column of a table at this index. Its log can hold them in any case.
+    SetNotNull(usize),
     /// Replaces the default or the generation expression of the column at this index.
     SetComputed(usize, Option<Computed>),
     /// Replaces the epoch unit of the column at this index.
@@ -42,7 +46,7 @@ pub enum SchemaChange {
     /// Records that the stream gives up this name.
     RenameStream(String),
 
-    /// Changes the indexes of a table.
+    /// Changes the indexes.
     Index(IndexChange),
     /// Replaces the deleted events of a stream with more.
     Delete(DeletedEvents),
@@ -98,9 +102,9 @@ impl StreamSchema {
             SchemaChange::DropColumn(index) => {
                 let Column { name, options, .. } = columns.remove(index);
                 history.stored.remove(index);
-                if let Some(table) = &mut table {
-                    table.indexes.retain(|it| it.columns.iter().all(|key| key.name != name));
-                }
+                history.declarations.constraints.retain(|it| !it.columns.contains(&name));
+                let indexes = indexes_of(table.as_mut(), &mut history);
+                indexes.retain(|it| it.columns.iter().all(|key| key.name != name));
                 for name in options.former_names.into_iter().chain([name]) {
                     remember(&mut history.dropped_names, name);
                 }
@@ -113,9 +117,12 @@ impl StreamSchema {
                 if input.unknown_fields == (UnknownFields::Keep { column: former.clone() }) {
                     input.unknown_fields = UnknownFields::Keep { column: name.clone() };
                 }
-                let indexes = table.iter_mut().flat_map(|table| &mut table.indexes);
+                let indexes = indexes_of(table.as_mut(), &mut history).iter_mut();
                 let keys = indexes.flat_map(|it| &mut it.columns).filter(|it| it.name == former);
                 keys.for_each(|key| key.name.clone_from(&name));
+                let constraints = history.declarations.constraints.iter_mut();
+                let named = constraints.flat_map(|it| &mut it.columns).filter(|it| **it == former);
+                named.for_each(|column| column.clone_from(&name));
                 remember(&mut columns[index].options.former_names, former);
                 reuse_name(&name, &mut columns, &mut history);
             }
@@ -131,6 +138,7 @@ impl StreamSchema {
                 *from = to;
             }
             SchemaChange::DropNotNull(index) => columns[index].nullable = true,
+            SchemaChange::SetNotNull(index) => columns[index].nullable = false,
             SchemaChange::SetComputed(index, computed) => {
                 columns[index].options.computed = computed
             }
@@ -142,12 +150,19 @@ impl StreamSchema {
             }
 
             SchemaChange::Index(change) => {
-                change.apply_to(&mut table.as_mut().ok_or(InvalidSchema::NoTable)?.indexes);
+                change.apply_to(indexes_of(table.as_mut(), &mut history));
             }
         }
         let schema = StreamSchema::new(columns)?.with_input(input)?.with_table(table)?;
         schema.with_history(history).keeping_topic(self)
     }
+}
+
+fn indexes_of<'a>(
+    table: Option<&'a mut TableOptions>,
+    history: &'a mut History,
+) -> &'a mut Vec<IndexDefinition> {
+    table.map_or(&mut history.declarations.indexes, |table| &mut table.indexes)
 }
 
 /// Makes `name` stop standing for a renamed or dropped column, because another column takes it.
@@ -170,12 +185,16 @@ impl ColumnType {
     /// Returns true if `wider` holds every value of this type exactly.
     #[must_use]
     pub fn widens_to(&self, wider: &ColumnType) -> bool {
-        use ColumnType::{BigInt, Double, Integer, Json, Numeric, Real, SmallInt, Text, Uuid};
+        use ColumnType::{
+            BigInt, Double, Integer, Json, Jsonb, Numeric, Real, SmallInt, Text, Uuid,
+        };
         match (self, wider) {
             (SmallInt, Integer | BigInt | Real | Double)
             | (Integer, BigInt | Double)
             | (Real, Double)
-            | (Json | Uuid, Text) => true,
+            | (Json, Jsonb)
+            | (Jsonb, Json)
+            | (Json | Jsonb | Uuid, Text) => true,
             (_, &Numeric { precision, scale }) => self.digits().is_some_and(|(whole, fraction)| {
                 whole <= precision.saturating_sub(scale) && fraction <= scale
             }),

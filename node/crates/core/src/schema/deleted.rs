@@ -47,13 +47,11 @@ impl OffsetSet {
         others
     }
 
-    /// Returns for each offset of `within` whether it is not in the set.
+    /// Returns for each value of a column `_offset` whether it is not in the set.
     #[must_use]
-    pub fn mask_of_others(&self, within: Range<Offset>) -> Vec<bool> {
-        let index = |offset: Offset| offset.since(within.start) as usize;
-        let mut mask = vec![true; index(within.end)];
-        self.within(within.clone()).for_each(|it| mask[index(it.start)..index(it.end)].fill(false));
-        mask
+    pub fn lacks_each(&self, offsets: &[i64]) -> Vec<bool> {
+        let offsets = offsets.iter().map(|offset| Offset(offset.cast_unsigned()));
+        offsets.map(|offset| self.within(offset..offset.advance(1)).next().is_none()).collect()
     }
 
     /// Returns the number of offsets of `within` that are in the set.
@@ -201,7 +199,7 @@ mod tests {
             ranges(&[(7, 9), (2, 4), (4, 5), (8, 8), (3, 4)]).into_iter().collect();
         assert_eq!(set.0[..], ranges(&[(2, 5), (7, 9)]));
         assert_eq!(set.others(Offset(3)..Offset(10)), ranges(&[(5, 7), (9, 10)]));
-        assert_eq!(set.mask_of_others(Offset(4)..Offset(8)), [false, true, true, false]);
+        assert_eq!(set.lacks_each(&[4, 5, 6, 7]), [false, true, true, false]);
         assert_eq!(
             [(0, 99), (5, 7), (8, 8)].map(|(a, b)| set.count(Offset(a)..Offset(b))),
             [5, 0, 0]

@@ -1,16 +1,24 @@
 //! Stream schemas as the catalog stores them, independent of any library's types.
 
 mod alter;
+pub mod constraint;
 mod deleted;
+mod jsonb;
 mod options;
+pub mod partitioning;
+pub mod sequence;
 pub mod table;
 pub mod topic;
 
 use bytes::Bytes;
 
 pub use self::alter::{FORMER_NAMES_MAX, InvalidChange, SchemaChange};
+use self::constraint::Declarations;
 pub use self::deleted::{DELETED_RANGES_MAX, DeletedEvents, OffsetSet};
-pub use self::options::{ColumnOptions, Computed, EpochUnit, InputPolicy, UnknownFields};
+pub use self::options::{
+    ColumnOptions, Computed, DeclaredType, EpochUnit, Identity, InputPolicy, UnknownFields,
+};
+use self::partitioning::Partitioning;
 pub use self::table::TableOptions;
 use self::topic::{TOPIC_NAME_RULE, TopicOptions};
 
@@ -52,6 +60,8 @@ pub enum ColumnType {
     Interval,
     /// `JSON`: text that is validated as JSON on ingestion.
     Json,
+    /// `JSONB`: like `JSON`, but ingestion writes the text in one normal form.
+    Jsonb,
     /// `UUID`: stored as lower-case text with hyphens, which sorts like its 16 bytes.
     Uuid,
     /// `T[]`
@@ -99,6 +109,8 @@ pub(crate) struct History {
     pub(crate) dropped_names: Vec<String>,
     pub(crate) former_stream_names: Vec<String>,
     pub(crate) deleted: DeletedEvents,
+    pub(crate) partitioning: Partitioning,
+    pub(crate) declarations: Declarations,
 }
 
 /// The identity of a column in log entries and segments.
@@ -214,7 +226,7 @@ impl StreamSchema {
     pub fn with_input(self, input: InputPolicy) -> Result<StreamSchema, InvalidSchema> {
         if let UnknownFields::Keep { column: name } = &input.unknown_fields {
             let column = self.position(name).map(|index| &self.columns[index]);
-            if column.is_none_or(|column| column.column_type != ColumnType::Json) {
+            if column.is_none_or(|column| !column.column_type.is_json()) {
                 return Err(InvalidSchema::KeepColumn { name: name.clone() });
             }
         }
@@ -239,6 +251,17 @@ impl StreamSchema {
         self.history.version
     }
 
+    /// Begins the next version, for a change that [`StreamSchema::altered`] does not make.
+    pub fn raise_version(&mut self) {
+        self.history.version = self.history.version.saturating_add(1);
+    }
+
+    /// Returns the options of a column for a change that leaves the version and the key as they
+    /// are.
+    pub fn options_mut(&mut self, index: usize) -> &mut ColumnOptions {
+        &mut self.columns[index].options
+    }
+
     /// Returns the stored form of each column, in order.
     pub fn stored_columns(&self) -> &[StoredColumn] {
         &self.history.stored
@@ -257,6 +280,8 @@ impl StreamSchema {
     /// Returns true if the schema consists of names, types and nullability alone.
     pub fn is_plain(&self) -> bool {
         self.version() == 0
+            && !self.has_declarations()
+            && self.history.partitioning == Partitioning::default()
             && self.topic == TopicOptions::default()
             && self.input == InputPolicy::default()
             && self.columns.iter().all(|column| column.options == ColumnOptions::default())
@@ -313,6 +338,7 @@ impl ColumnType {
             | ColumnType::TimestampTz
             | ColumnType::Interval
             | ColumnType::Json
+            | ColumnType::Jsonb
             | ColumnType::Uuid => Ok(()),
         }
     }
@@ -337,6 +363,7 @@ impl std::fmt::Display for ColumnType {
             ColumnType::TimestampTz => f.write_str("TIMESTAMPTZ"),
             ColumnType::Interval => f.write_str("INTERVAL"),
             ColumnType::Json => f.write_str("JSON"),
+            ColumnType::Jsonb => f.write_str("JSONB"),
             ColumnType::Uuid => f.write_str("UUID"),
             ColumnType::List(item) => write!(f, "{item}[]"),
             ColumnType::Struct(fields) => {

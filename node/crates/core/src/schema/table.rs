@@ -28,6 +28,9 @@ pub const CHANGE_COLUMNS: [&str; 3] = [DELETED, REPLACES, SNAPSHOT];
 /// The version of a row that does not exist.
 pub const NO_ROW: i64 = -1;
 
+/// A version that no row has. An event that replaces it has no effect.
+pub const NO_VERSION: i64 = NO_ROW - 1;
+
 /// The value of [`SNAPSHOT`] in the event that ends a [load](crate::transaction::Load). No snapshot
 /// has this offset, so a reader that knows nothing of loads skips the event.
 pub const LOAD_END: i64 = 0;
@@ -92,6 +95,14 @@ impl StreamSchema {
         &self.columns[..self.columns.len() - added]
     }
 
+    /// Returns the index of the first own column that `ALTER` has added.
+    pub fn first_added_column(&self) -> Option<usize> {
+        // The stored name of an added column has the version that added it, after a `#`.
+        self.stored_columns()[..self.own_columns().len()]
+            .iter()
+            .position(|column| column.name.contains('#'))
+    }
+
     /// Returns the columns whose values a writer supplies: the own ones that are not generated.
     pub fn input_columns(&self) -> impl Iterator<Item = &Column> {
         let is_generated =
@@ -101,10 +112,16 @@ impl StreamSchema {
 }
 
 impl ColumnType {
+    /// Returns true if a scan can look values of this type up in a Bloom filter.
+    pub fn can_be_filtered(&self) -> bool {
+        use ColumnType::{BigInt, Bytes, Integer, Text, Uuid};
+        matches!(self, Integer | BigInt | Text | Uuid | Bytes)
+    }
+
     /// Returns true if equal values of this type have equal bytes.
     pub fn can_be_key(&self) -> bool {
-        use ColumnType::{Double, Interval, Json, List, Real, Struct};
-        !matches!(self, Real | Double | Interval | Json | List(_) | Struct(_))
+        use ColumnType::{Double, Interval, Json, Jsonb, List, Real, Struct};
+        !matches!(self, Real | Double | Interval | Json | Jsonb | List(_) | Struct(_))
     }
 }
 

@@ -14,7 +14,7 @@ pub const TOPIC_NAME_RULE: &str =
 /// The parts of a definition that only Kafka's clients see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicOptions {
-    /// The only name under which clients reach the stream. No other stream has it.
+    /// The name under which clients find the stream listed. No other stream has it.
     pub name: Option<String>,
     /// The format, unless it follows from the columns.
     pub format: Option<TopicFormat>,
@@ -71,7 +71,8 @@ impl StreamSchema {
         }
     }
 
-    pub(crate) fn forget_topic_name(&mut self) {
+    /// Removes the declared name of the topic.
+    pub fn forget_topic_name(&mut self) {
         self.topic.name = None;
     }
 

@@ -6,7 +6,7 @@
 //! entry:       now i64 | checked_at u64 | horizon i64 | list of (id | kind u8 | fields)
 //!              kind 1, prepare: write; 2, refuse; 3, commit: time i64; 4, abort; 5, settle;
 //!              6, stage: number u32 | piece; 7, freeze: u32; 8, resolve: u32 | commit;
-//!              9, announce: u64; 10, begin a load
+//!              9, announce: u64; 10, begin a load; 20, prepare: routing u32 | write
 //! participant: horizon i64 | last shared commit
 //!              | list of staged (id | bid i64 | commit | frozen u32 | write)
 //!              | list of unsettled (id | time i64 | list of group u64)
@@ -15,7 +15,8 @@
 //!              | has a load flag | if so, id | piece count u32 | event count u64
 //! id:          started i64 | nonce u64
 //! commit:      has committed flag | if so, time i64
-//! write:       list of group u64 | list of key u64 | piece
+//! write:       if it has a stamp: empty list | producer u64 | epoch u32 | sequence, position u64
+//!              | list of group u64 | list of key u64 | piece
 //! piece:       event count u32 | payload bytes
 //! ```
 
@@ -24,7 +25,9 @@ use bytes::Bytes;
 use super::participant::{Staged, Unsettled};
 use super::{Entry, Load, Participant, Piece, Step, Write};
 use crate::codec::{Malformed, Reader, Writer};
+use crate::growth::Routing;
 use crate::ids::Offset;
+use crate::producer_sequence::ProducerSequence;
 use crate::time::Time;
 use crate::transaction_id::{decode_groups, decode_id, encode_groups, encode_id};
 
@@ -38,6 +41,7 @@ const KIND_FREEZE: u8 = 7;
 const KIND_RESOLVE: u8 = 8;
 const KIND_ANNOUNCE: u8 = 9;
 const KIND_BEGIN_LOAD: u8 = 10;
+const KIND_PREPARE_ROUTED: u8 = 20;
 
 const ID_BYTES: usize = 16;
 
@@ -50,6 +54,11 @@ impl Entry {
         for (id, step) in &self.steps {
             encode_id(writer, *id);
             match step {
+                Step::Prepare(write) if write.routing != Routing::default() => {
+                    writer.u8(KIND_PREPARE_ROUTED);
+                    writer.u32(write.routing.0);
+                    encode_write(writer, write);
+                }
                 Step::Prepare(write) => {
                     writer.u8(KIND_PREPARE);
                     encode_write(writer, write);
@@ -94,6 +103,10 @@ impl Entry {
             let at = reader.position();
             let step = match reader.u8()? {
                 KIND_PREPARE => Step::Prepare(decode_write(reader)?),
+                KIND_PREPARE_ROUTED => {
+                    let routing = Routing(reader.u32()?);
+                    Step::Prepare(Write { routing, ..decode_write(reader)? })
+                }
                 KIND_REFUSE => Step::Refuse,
                 KIND_COMMIT => Step::Commit(Time(reader.i64()?)),
                 KIND_ABORT => Step::Abort,
@@ -200,6 +213,10 @@ fn decode_commit(reader: &mut Reader<'_>) -> Result<Option<Time>, Malformed> {
 }
 
 fn encode_write(writer: &mut Writer, write: &Write) {
+    if let Some(stamp) = &write.stamp {
+        encode_groups(writer, &[]);
+        stamp.encode(writer);
+    }
     encode_groups(writer, &write.participants);
     writer.count(write.keys.len());
     write.keys.iter().for_each(|key| writer.u64(*key));
@@ -208,13 +225,18 @@ fn encode_write(writer: &mut Writer, write: &Write) {
 }
 
 fn decode_write(reader: &mut Reader<'_>) -> Result<Write, Malformed> {
-    let participants = decode_groups(reader)?;
+    let mut participants = decode_groups(reader)?;
+    let mut stamp = None;
+    if participants.is_empty() {
+        stamp = Some(ProducerSequence::decode(reader)?);
+        participants = decode_groups(reader)?;
+    }
     if participants.is_empty() {
         return Err(Malformed::inconsistent("a transaction has no participant"));
     }
     let keys = (0..reader.count(8)?).map(|_| reader.u64()).collect::<Result<_, _>>()?;
     let Piece { event_count, payload } = decode_piece(reader)?;
-    Ok(Write { participants, keys, event_count, payload })
+    Ok(Write { participants, routing: Routing::default(), keys, stamp, event_count, payload })
 }
 
 fn encode_piece(writer: &mut Writer, piece: &Piece) {

@@ -43,7 +43,9 @@ pub use locks::{Holder, LockRequest, Locks, Token};
 pub use participant::{Load, OUTCOME_AGE_MAX, Participant};
 pub use salvage::Salvage;
 
+use crate::growth::Routing;
 use crate::ids::{GroupId, Offset};
+use crate::producer_sequence::ProducerSequence;
 use crate::time::Time;
 pub use crate::transaction_id::TransactionId;
 
@@ -52,8 +54,12 @@ pub use crate::transaction_id::TransactionId;
 pub struct Write {
     /// All partitions of the transaction, with this one.
     pub participants: Vec<GroupId>,
+    /// The earliest routing of its events and locks.
+    pub routing: Routing,
     /// The hashes of the keys that are written or locked, ascending. A stream has none.
     pub keys: Vec<u64>,
+    /// The stamp of the producer's batch that the transaction writes, if it is one.
+    pub stamp: Option<ProducerSequence>,
     /// The number of events.
     pub event_count: u32,
     /// The events, encoded by the shell.

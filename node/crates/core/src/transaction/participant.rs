@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::keys::holders;
 use super::{Piece, Status, Step, TransactionId, Write};
-use crate::ids::GroupId;
+use crate::ids::{GroupId, ProducerId};
 use crate::time::Time;
 
 /// The time for which every outcome is kept.
@@ -116,6 +116,12 @@ impl Participant {
     #[must_use]
     pub fn has_staged(&self, keys: &[u64]) -> bool {
         (self.load.is_some() && !keys.is_empty()) || holders(&self.locks, keys).next().is_some()
+    }
+
+    /// Returns true if a staged write is a batch of this producer.
+    pub(crate) fn has_batch_of(&self, producer: ProducerId) -> bool {
+        let mut stamps = self.staged.values().filter_map(|staged| staged.write.stamp);
+        stamps.any(|stamp| stamp.producer == producer)
     }
 
     /// Returns the size of the staged events, without those of a load.

@@ -241,6 +241,7 @@ fn verifiers(byte: u8) -> Verifiers {
         stored_key: [byte; 32],
         server_key: [byte; 32],
         argon2: format!("$argon2id$v=19$m=8,t=1,p=1${byte}"),
+        sha512: None,
     }
 }
 

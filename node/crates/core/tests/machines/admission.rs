@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use alluvium_core::ids::{Index, NodeId};
+use alluvium_core::ids::{Index, NodeId, StreamId};
 use alluvium_core::meta::access::{AccessCommand, CONDITION_BYTES_MAX, Granted};
 use alluvium_core::meta::change_logs::SetChangeLog;
+use alluvium_core::meta::sessions::SessionChange;
 use alluvium_core::meta::version::VIEW_BINDINGS;
-use alluvium_core::meta::{FEDERATION, Meta, MetaCommand, MetaOutcome, NotAdmitted};
+use alluvium_core::meta::{
+    FEDERATION, GrowthPhase, GrowthReport, Meta, MetaCommand, MetaOutcome, NotAdmitted,
+    ObjectCommand, SequenceChange,
+};
 use alluvium_core::replica::Machine as _;
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition};
@@ -149,7 +153,12 @@ fn strain(command: &mut MetaCommand, edge: Edge) {
         MetaCommand::Tier { group, .. } => group.0 = edge.pick(&[0, u64::MAX]),
         MetaCommand::Deletion { id, .. } => id.started = edge.time(),
         MetaCommand::Foreign(command) => command.name = edge.name(),
-        MetaCommand::Holds(_) | MetaCommand::Inherit(_) | MetaCommand::StorePlan(_) => {}
+        MetaCommand::Holds(_)
+        | MetaCommand::Inherit(_)
+        | MetaCommand::Object(_)
+        | MetaCommand::Session(_)
+        | MetaCommand::StorePlan(_) => {}
+        MetaCommand::Growth(report) => report.stream.0 = edge.pick(&[0, u64::MAX]),
         MetaCommand::AlterStream(alter) => strain_stream(&mut alter.definition, edge),
         MetaCommand::PurgeStream { id } => id.0 = edge.pick(&[0, u64::MAX]),
         MetaCommand::Join { name, addresses, locality, versions, .. }
@@ -225,6 +234,11 @@ fn every_admitted_command_applies_and_its_state_is_restored() {
     let later = [guarded, super::deletions::prepare(1, true), super::holds::release(1)];
     let later = later.into_iter().chain([super::inheritance::first_erasure()]);
     let later = later.chain([super::stored_plans::store(0, 1, b"plan")]);
+    let growth =
+        GrowthReport { stream: StreamId(1), phase: GrowthPhase::Split, offsets: Vec::new() };
+    let draw = ObjectCommand::Sequence(1, SequenceChange::Draw(1));
+    let later = later.chain([MetaCommand::Growth(growth), MetaCommand::Object(draw)]);
+    let later = later.chain([MetaCommand::Session(SessionChange::Renew(NodeId(1)))]);
     for command in changes_of_one_view(&mut meta).into_iter().chain(later) {
         let entry = meta.admit(&command).unwrap();
         kinds.insert(entry[1]);

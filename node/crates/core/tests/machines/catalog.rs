@@ -99,6 +99,7 @@ fn options() -> impl Strategy<Value = ViewOptions> {
     let on_error = prop_oneof![Just(OnError::Quarantine), Just(OnError::Park)];
     (option::of(duration()), duration(), option::of(duration()), on_error).prop_map(
         |(retention, lateness, emit_final_after, on_error)| ViewOptions {
+            extends: None,
             layered: false,
             retention,
             lateness,
@@ -106,6 +107,7 @@ fn options() -> impl Strategy<Value = ViewOptions> {
             on_error,
             dataflow: false,
             sharding: None,
+            stages: None,
             final_after: None,
             idle_after: None,
             change_log: None,
@@ -294,6 +296,11 @@ fn began_and_ended(outcome: &MetaOutcome) -> (Vec<ViewId>, Vec<ViewId>) {
         | MetaOutcome::ViewAltered
         | MetaOutcome::ViewPlanned
         | MetaOutcome::HoldsChanged
+        | MetaOutcome::RoundsChanged
+        | MetaOutcome::SessionsChanged
+        | MetaOutcome::ObjectChanged
+        | MetaOutcome::Drawn(_)
+        | MetaOutcome::RelationExists { .. }
         | MetaOutcome::WouldLoseHistory { .. }
         | MetaOutcome::ForeignChanged { .. }
         | MetaOutcome::ForeignRefused(_)

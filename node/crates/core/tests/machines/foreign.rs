@@ -42,6 +42,7 @@ fn definition(kind: ForeignKind) -> Definition {
     };
     match kind {
         ForeignKind::Secret => Definition::Secret(vec![1, 2]),
+        ForeignKind::Function => Definition::Function(vec!["f".into()]),
         ForeignKind::Server => Definition::Server(Server {
             wrapper: Wrapper::S3,
             options: Options::new(),
@@ -98,7 +99,7 @@ pub fn foreign_commands() -> impl Strategy<Value = MetaCommand> {
 fn with_objects() -> Meta {
     let mut meta = at_version(FEDERATION);
     run(&mut meta, &create("b"));
-    for kind in ForeignKind::ALL {
+    for kind in ForeignKind::ALL.into_iter().filter(|kind| *kind != ForeignKind::Function) {
         let outcome = run(&mut meta, &change("a", ForeignChange::Create(definition(kind))));
         assert_eq!(outcome, MetaOutcome::ForeignChanged { key: kind.key("a") });
     }
@@ -425,4 +426,18 @@ fn reads_of_a_copy_that_may_differ_get_a_notice() {
     assert!(notice(&meta, 90_000_000).contains("90 s behind"));
     run(&mut meta, &change("a", ForeignChange::Report(ForeignKind::Source, id, status())));
     assert!(notice(&meta, 0).contains("is failing"));
+}
+
+#[test]
+fn a_function_has_a_fixed_encoding_and_needs_its_version_and_its_schema() {
+    let create = |name| change(name, ForeignChange::Create(definition(ForeignKind::Function)));
+    assert_eq!(create("a").encode()[2..], *b"\x01\0\0\0a\0\x05\x01\0\0\0\x01\0\0\0f");
+    assert!(at_version(10).check_cluster_version(&create("a")).is_err());
+
+    let mut meta = at_version(11);
+    assert!(matches!(run(&mut meta, &create("s.a")), MetaOutcome::SchemaRefused(_)));
+    assert_eq!(
+        run(&mut meta, &create("a")),
+        MetaOutcome::ForeignChanged { key: "function a".into() }
+    );
 }

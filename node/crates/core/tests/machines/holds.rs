@@ -26,7 +26,7 @@ const STREAM: StreamId = StreamId(1);
 const PARTITION: PartitionNumber = PartitionNumber(0);
 
 /// Applies a command, and checks that the result survives a checkpoint.
-fn apply(meta: &mut Meta, command: &MetaCommand) -> MetaOutcome {
+pub fn apply(meta: &mut Meta, command: &MetaCommand) -> MetaOutcome {
     let outcome = meta.apply(Index(1), &command.encode()).unwrap();
     assert_eq!(&Meta::restore(&meta.checkpoint()).unwrap(), &*meta);
     outcome
@@ -52,7 +52,7 @@ fn join(meta: &mut Meta, token: u128) {
 }
 
 /// Returns a catalog with the members 2 to 4, and a stream that has a retention.
-fn cluster() -> Meta {
+pub fn cluster() -> Meta {
     let mut meta = Meta::default();
     (2..=4).for_each(|token| join(&mut meta, token));
     apply(&mut meta, &MetaCommand::RaiseVersion { version: NEWEST_VERSION });
@@ -114,7 +114,7 @@ fn create_view(name: &str, reads: &str, options: ViewOptions) -> MetaCommand {
     MetaCommand::CreateView { definition, if_not_exists: false, or_replace: true, created_at }
 }
 
-fn dataflow() -> ViewOptions {
+pub fn dataflow() -> ViewOptions {
     ViewOptions { dataflow: true, ..ViewOptions::default() }
 }
 
@@ -123,7 +123,7 @@ fn current(meta: &Meta) -> ViewId {
 }
 
 /// Creates the view `v`, whose hold is confirmed at the offset 10.
-fn create_confirmed(meta: &mut Meta, reads: &str, options: ViewOptions) -> ViewId {
+pub fn create_confirmed(meta: &mut Meta, reads: &str, options: ViewOptions) -> ViewId {
     apply(meta, &create_view("v", reads, options));
     apply(meta, &MetaCommand::Holds(confirm(1, 10)));
     current(meta)
@@ -161,7 +161,7 @@ fn reports(meta: &Meta, offset: u64, is_selected: impl Fn(u64) -> bool) -> MetaC
     MetaCommand::Holds(HoldChange::Flushed(copies.collect()))
 }
 
-fn flush(meta: &mut Meta, offset: u64, is_selected: impl Fn(u64) -> bool) {
+pub fn flush(meta: &mut Meta, offset: u64, is_selected: impl Fn(u64) -> bool) {
     let command = reports(meta, offset, is_selected);
     apply(meta, &command);
 }

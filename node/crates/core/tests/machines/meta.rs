@@ -313,6 +313,11 @@ fn show_outcome(outcome: MetaOutcome) -> String {
         MetaOutcome::ViewAltered => "indexed".into(),
         MetaOutcome::ViewPlanned => "planned".into(),
         MetaOutcome::HoldsChanged => "holds changed".into(),
+        MetaOutcome::SessionsChanged => "sessions changed".into(),
+        MetaOutcome::RoundsChanged => "rounds changed".into(),
+        MetaOutcome::ObjectChanged => "object changed".into(),
+        MetaOutcome::Drawn(drawn) => format!("drew {} from {}", drawn.count, drawn.first),
+        MetaOutcome::RelationExists { name } => format!("relation {name} exists"),
         MetaOutcome::WouldLoseHistory { view } => format!("{view} would lose its history"),
         MetaOutcome::ForeignChanged { key } => format!("{key} changed"),
         MetaOutcome::TierChanged { upload, .. } => format!("upload {upload}"),
@@ -371,9 +376,11 @@ fn view(args: &mut ArgumentConsumer<'_>) -> Result<ViewDefinition, Box<dyn Error
         Ok(micros.map(|micros| Duration::from_micros(micros.unsigned_abs())))
     };
     let options = ViewOptions {
+        extends: None,
         layered: false,
         dataflow: false,
         sharding: None,
+        stages: None,
         final_after: None,
         idle_after: None,
         change_log: None,

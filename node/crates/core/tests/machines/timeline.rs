@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{GroupId, Index, Offset, Term};
 use alluvium_core::partition::{Append, Appended, Command, Part, Partition, Release};
 use alluvium_core::replica::{EntryKind, LogEntry};
@@ -150,7 +151,14 @@ fn a_fold_that_is_ahead_of_a_restarted_replica_has_a_boundary() {
     let payload = Bytes::from_static(b"rows");
     let append = Append { appended_at: Time(1), parts, payload: payload.clone() };
     let participants = vec![GroupId(1), GroupId(2)];
-    let write = Write { participants, keys: Vec::new(), event_count: 2, payload };
+    let write = Write {
+        participants,
+        routing: Routing::default(),
+        keys: Vec::new(),
+        stamp: None,
+        event_count: 2,
+        payload,
+    };
     let transact = |now, step| {
         let steps = vec![(TransactionId { started: Time(2), nonce: 1 }, step)];
         Command::Transact(Entry { now: Time(now), checked_at: Offset(2), horizon: Time(0), steps })
@@ -180,6 +188,7 @@ fn a_fold_that_is_ahead_of_a_restarted_replica_has_a_boundary() {
         shared: time,
         complete: time,
         heard_deletion: 0,
+        routing: Routing::default(),
     };
     assert_eq!(timeline.fold_boundary(Offset(3)), Some(released));
     assert_eq!(timeline.fold_boundary(Offset(4)), Some(released));

@@ -1,8 +1,9 @@
 //! The rules of transactions within one partition, and their stored bytes.
 
-use alluvium_core::ids::{GroupId, Index, Offset};
+use alluvium_core::growth::Routing;
+use alluvium_core::ids::{Epoch, GroupId, Index, Offset, ProducerId, Sequence};
 use alluvium_core::partition::retention::Exempt;
-use alluvium_core::partition::{Append, Command, Outcome, Part, Partition};
+use alluvium_core::partition::{Append, Command, Outcome, Part, Partition, ProducerSequence};
 use alluvium_core::replica::Machine;
 use alluvium_core::time::Time;
 use alluvium_core::transaction::{ALL_KEYS, Entry, Piece, Status, Step, TransactionId, Write};
@@ -16,8 +17,14 @@ pub fn id(number: u8) -> TransactionId {
 /// Returns a write whose one event is the transaction's number.
 pub fn prepare(number: u8, participants: u64, keys: &[u64]) -> (TransactionId, Step) {
     let participants = (1..=participants).map(GroupId).collect();
-    let write =
-        Write { participants, keys: keys.into(), event_count: 1, payload: vec![number].into() };
+    let write = Write {
+        participants,
+        routing: Routing::default(),
+        keys: keys.into(),
+        stamp: None,
+        event_count: 1,
+        payload: vec![number].into(),
+    };
     (id(number), Step::Prepare(write))
 }
 
@@ -200,4 +207,28 @@ fn entries_and_checkpoint_version_4_have_fixed_bytes() {
         hex(&partition.checkpoint()),
         bytes(&format!("04 00l 01l 09l 00w 00 01 02l 07l {state}"))
     );
+}
+
+/// Returns a write that is the batch `sequence` of one producer.
+fn batch(number: u8, sequence: u64) -> (TransactionId, Step) {
+    let (id, Step::Prepare(write)) = prepare(number, 2, &[]) else { unreachable!() };
+    let sequence = Sequence(sequence);
+    let stamp =
+        ProducerSequence { producer: ProducerId(7), epoch: Epoch(1), sequence, position: 9 };
+    (id, Step::Prepare(Write { stamp: Some(stamp), ..write }))
+}
+
+#[test]
+fn one_transaction_writes_the_batch_of_a_producer() {
+    let mut partition = Partition::default();
+    log(&mut partition, 10, &[batch(1, 0), (id(1), Step::Abort)]);
+    log(&mut partition, 10, &[batch(2, 0), batch(3, 0), batch(2, 0)]);
+    let stored = concat!("00000000", "0700000000000000", "01000000", "0000000000000000", "09");
+    assert!(hex(&partition.checkpoint()).contains(stored));
+
+    assert_eq!(log(&mut partition, 11, &[commit(2, 11)]), [(2, 11)]);
+    assert_eq!(partition.producer(ProducerId(7)).unwrap().position(), 9);
+    log(&mut partition, 12, &[batch(4, 0), batch(5, 1)]);
+    let expected = [Status::Aborted, Status::Aborted, Status::Prepared(Time(12))];
+    assert_eq!(statuses(&partition, [3, 4, 5]), expected);
 }

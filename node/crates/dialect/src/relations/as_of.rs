@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::markers::{AS_OF_INNER, AS_OF_LEFT};
 use alluvium_sql::tree::PlanTree;
 use arrow::datatypes::DataType;
 use datafusion::common::tree_node::Transformed;
@@ -22,7 +23,7 @@ use datafusion::sql::sqlparser::ast::{
     TableWithJoins, VisitorMut,
 };
 
-use super::syntax::{Flow, binary, call, flow, take, walk};
+use super::syntax::{Flow, balanced, binary, call, flow, quoted, take, walk};
 
 const MARKER: &str = "match_condition";
 
@@ -70,6 +71,11 @@ fn mark_joins(table: &mut TableWithJoins) -> Result<()> {
         let JoinOperator::AsOf { match_condition, constraint } = &mut join.join_operator else {
             continue;
         };
+        let is_marked = |name: &str| *match_condition == ast::Expr::Identifier(quoted(name));
+        let is_inner = is_marked(AS_OF_INNER);
+        if is_inner || is_marked(AS_OF_LEFT) {
+            *match_condition = take_inequality(constraint).ok_or_else(usage)?;
+        }
         let marked = call(MARKER, vec![take(match_condition)]);
         let condition = match constraint {
             JoinConstraint::None => marked,
@@ -78,16 +84,38 @@ fn mark_joins(table: &mut TableWithJoins) -> Result<()> {
             }
             JoinConstraint::Using(_) | JoinConstraint::Natural => return Err(usage()),
         };
-        join.join_operator = JoinOperator::Left(JoinConstraint::On(condition));
+        let operator = if is_inner { JoinOperator::Inner } else { JoinOperator::Left };
+        join.join_operator = operator(JoinConstraint::On(condition));
     }
     Ok(())
+}
+
+/// Removes the comparison of the times from the terms of `ON`.
+fn take_inequality(constraint: &mut JoinConstraint) -> Option<ast::Expr> {
+    let JoinConstraint::On(condition) = constraint else { return None };
+    let mut terms = vec![take(condition)];
+    let mut keys = Vec::new();
+    let mut times = None;
+    while let Some(term) = terms.pop() {
+        match term {
+            ast::Expr::Nested(inner) => terms.push(*inner),
+            ast::Expr::BinaryOp { left, op: BinaryOperator::And, right } => {
+                terms.extend([*right, *left])
+            }
+            key @ ast::Expr::BinaryOp { op: BinaryOperator::Eq, .. } => keys.push(key),
+            other => keys.extend(times.replace(other)),
+        }
+    }
+    let keys = balanced(keys, |left, right| binary(left, BinaryOperator::And, right));
+    *constraint = keys.map_or(JoinConstraint::None, JoinConstraint::On);
+    times
 }
 
 /// Replaces the marked joins of a plan.
 pub(super) fn rewrite(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let rewritten = plan.rewrite_all_up(|node| {
         if let LogicalPlan::Join(join @ Join { filter: Some(filter), .. }) = &node
-            && join.join_type == JoinType::Left
+            && matches!(join.join_type, JoinType::Left | JoinType::Inner)
             && let [Expr::ScalarFunction(marked), keys @ ..] = split_conjunction(filter).as_slice()
             && marked.name() == MARKER
         {
@@ -122,7 +150,7 @@ fn nearest(join: &Join, times: &Expr, keys: &[&Expr], state: &SessionState) -> R
     let is_nearest = binary_expr(left_time, operator, col(NEXT)).is_not_true();
     let conditions = keys.iter().copied().cloned().chain([times.clone(), is_nearest]);
     LogicalPlanBuilder::from(Arc::clone(&join.left))
-        .join_on(right, JoinType::Left, conditions)?
+        .join_on(right, join.join_type, conditions)?
         .project(join.schema.columns().into_iter().map(Expr::Column))?
         .build()
 }

@@ -84,10 +84,11 @@ fn check_query(query: &Query) -> Result<()> {
 
 fn fetch_as_limit(query: &mut Query) -> Result<()> {
     let Some(fetch) = query.fetch.take() else { return Ok(()) };
-    refuse(&[
-        (fetch.with_ties, "FETCH … WITH TIES", "filter on rank() OVER (ORDER BY …) instead"),
-        (fetch.percent, "FETCH … PERCENT", "filter on cume_dist() OVER (ORDER BY …) instead"),
-    ])?;
+    refuse(&[(
+        fetch.percent,
+        "FETCH … PERCENT",
+        "filter on cume_dist() OVER (ORDER BY …) instead",
+    )])?;
     let offset = match query.limit_clause.take() {
         None => None,
         Some(LimitClause::LimitOffset { limit: None, offset, limit_by }) if limit_by.is_empty() => {

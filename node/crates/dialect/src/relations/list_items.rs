@@ -32,7 +32,7 @@ pub(super) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
                 return Ok(Transformed::no(expr));
             }
             let name = (!is_set).then(|| names.save(&expr));
-            let expr = expr.transform_up(|part| Ok(wrap_items(part)))?;
+            let expr = expr.transform_up(wrap_items)?;
             Ok(match name {
                 Some(name) => expr.update_data(|expr| name.restore(expr)),
                 None => expr,
@@ -42,12 +42,40 @@ pub(super) fn rewrite(plan: LogicalPlan) -> Result<LogicalPlan> {
     Ok(rewritten.data)
 }
 
-fn wrap_items(mut expr: Expr) -> Transformed<Expr> {
-    let Expr::InList(within) = &mut expr else { return Transformed::no(expr) };
+fn wrap_items(mut expr: Expr) -> Result<Transformed<Expr>> {
+    let Expr::InList(within) = &mut expr else { return Ok(Transformed::no(expr)) };
     for item in within.list.iter_mut().filter(|item| is_conditional(item)) {
-        *item = each_row().call(vec![std::mem::take(item)]);
+        *item = std::mem::take(item).transform_up(|part| Ok(wrap_rounded(part)))?.data;
+        wrap(item);
     }
-    Transformed::yes(expr)
+    Ok(Transformed::yes(expr))
+}
+
+/// `floor` and `ceil` panic if they get a single decimal for a batch without rows.
+fn wrap_rounded(mut expr: Expr) -> Transformed<Expr> {
+    if let Expr::ScalarFunction(call) = &mut expr
+        && matches!(call.name(), "floor" | "ceil")
+    {
+        call.args.iter_mut().filter(|argument| is_conditional(argument)).for_each(wrap);
+        return Transformed::yes(expr);
+    }
+    Transformed::no(expr)
+}
+
+/// Wraps the items that a later rule has made conditional. Returns true if there are any.
+pub(crate) fn wrap_new_items(list: &mut [Expr]) -> bool {
+    let mut is_changed = false;
+    for item in list.iter_mut().filter(|item| is_conditional(item)) {
+        if !matches!(item, Expr::ScalarFunction(call) if call.func == each_row()) {
+            wrap(item);
+            is_changed = true;
+        }
+    }
+    is_changed
+}
+
+fn wrap(item: &mut Expr) {
+    *item = each_row().call(vec![std::mem::take(item)]);
 }
 
 /// Functions such as `coalesce` are simplified to a `CASE`.

@@ -1,16 +1,20 @@
 //! PostgreSQL's joins, subqueries and table functions.
 
 mod as_of;
+mod byte_frames;
 mod calls;
 mod clauses;
 mod conditions;
+mod frame_exclusion;
 mod in_lists;
 mod inserted_values;
-mod list_items;
+pub(crate) mod list_items;
 mod null_safe_keys;
 mod ordering;
+mod percentiles;
 mod precedence;
 mod quantified;
+mod result_columns;
 mod rows;
 mod set_returning;
 mod subqueries;
@@ -34,7 +38,8 @@ pub use self::in_lists::SeparateInLists;
 pub use self::null_safe_keys::NullSafeKeys;
 pub use self::set_returning::is_set_returning;
 pub use self::subqueries::only_row;
-pub(crate) use self::using::merges;
+pub use self::using::PrimaryKeys;
+pub(crate) use self::using::{complete, merges, qualify_outer_columns};
 
 /// The rules of this module.
 pub(super) const RULES: Rules = Rules {
@@ -49,6 +54,8 @@ fn register(state: &mut SessionState) -> Result<()> {
     for function in [only_row(), any_or_null(), list_items::each_row(), null_safe_key::key()] {
         state.register_udf(function)?;
     }
+    alluvium_functions::aggregates::ordered::register(state)?;
+    state.register_udf(percentiles::position())?;
     state.register_udf(as_of::marker())?;
     state.register_udf(system_time::marker())?;
     state.register_relation_planner(Arc::new(inserted_values::NestedValues))?;
@@ -63,8 +70,11 @@ fn register(state: &mut SessionState) -> Result<()> {
 fn syntax(statement: &mut Statement, state: &SessionState) -> Result<()> {
     as_of::mark(statement)?;
     precedence::rewrite(statement)?;
+    result_columns::rewrite(statement)?;
+    percentiles::rewrite(statement)?;
     clauses::rewrite(statement)?;
     calls::rewrite(statement, state)?;
+    frame_exclusion::rewrite(statement)?;
     set_returning::rewrite(statement, state)?;
     using::rewrite(statement, state)?;
     conditions::rewrite(statement)?;
@@ -75,5 +85,6 @@ fn syntax(statement: &mut Statement, state: &SessionState) -> Result<()> {
 fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
     let plan = as_of::rewrite(system_time::rewrite(plan)?, state)?;
     let plan = subqueries::rewrite(ordering::rewrite(plan)?, state)?;
-    rows::rewrite(quantified::unwrap_conditions(plan)?)
+    let plan = quantified::bind_extremes(plan, state)?;
+    byte_frames::rewrite(rows::rewrite(quantified::unwrap_conditions(plan)?)?)
 }

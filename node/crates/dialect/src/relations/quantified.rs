@@ -1,13 +1,15 @@
-//! The nulls of `ANY` over an array.
+//! `ANY` and `ALL` over an array.
 //!
 //! DataFusion's `x = ANY (array)` is true in the right cases, but confuses false and null. The
 //! function `any_or_null(found, x IS NULL, array)` tells them apart. A condition treats both alike,
 //! and keeps the plain form, which scans use for pruning.
 
 use alluvium_functions::any_or_null::ANY_OR_NULL;
+use alluvium_functions::array_extremes;
 use alluvium_sql::tree::{PlanTree, Tree};
 use datafusion::common::Result;
 use datafusion::common::tree_node::Transformed;
+use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::{Expr, LogicalPlan, Operator};
 
@@ -40,6 +42,20 @@ pub(super) fn unwrap_conditions(plan: LogicalPlan) -> Result<LogicalPlan> {
         })
     })?;
     Ok(rewritten.data)
+}
+
+/// Replaces the built-in functions that the planner calls for an inequality with the session's.
+pub(super) fn bind_extremes(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+    let bind = |part: Expr| -> Result<Transformed<Expr>> {
+        match part {
+            Expr::ScalarFunction(mut call) if array_extremes::NAMES.contains(&call.name()) => {
+                call.func = state.udf(call.name())?;
+                Ok(Transformed::yes(Expr::ScalarFunction(call)))
+            }
+            other => Ok(Transformed::no(other)),
+        }
+    };
+    Ok(plan.rewrite_all_up(|node| node.rewrite_expressions(|expr| expr.transform_up(bind)))?.data)
 }
 
 fn is_call(expr: &Expr) -> bool {

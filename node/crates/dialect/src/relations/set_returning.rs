@@ -4,7 +4,7 @@
 //! subquery `(SELECT unnest(list) AS column)`. A constant `generate_series` stays DataFusion's
 //! table function, which needs no list.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 
 use alluvium_sql::error::SqlError;
@@ -24,6 +24,9 @@ const UNNEST: &str = "unnest";
 const SERIES: &str = "generate_series";
 const RANGE: &str = "range";
 const VALUE: &str = "value";
+
+/// The most equal lists in one `unnest`. Their rewrite grows with the square of their number.
+const EQUAL_LISTS_MAX: usize = 256;
 
 /// The functions whose list is returned by the function of the same name with `_list` at its end.
 const LISTED: [&str; 9] = [
@@ -206,7 +209,8 @@ impl Table<'_> {
 
 impl Sets {
     fn table(&mut self, factor: &mut TableFactor) -> Result<()> {
-        untype_null_bounds(factor);
+        retype_bounds(factor);
+        distinguish_lists(factor);
         let is_built_in = matches!(factor, TableFactor::UNNEST { .. });
         let Some(table) = Table::of(factor)? else { return Ok(()) };
         let has_names =
@@ -264,25 +268,68 @@ impl Sets {
     }
 }
 
+/// Wraps each list of `unnest` that differs from an earlier one at most by casts in a `coalesce`
+/// with some nulls. The planner would give the two the same name.
+fn distinguish_lists(factor: &mut TableFactor) {
+    let TableFactor::UNNEST { array_exprs, .. } = factor else { return };
+    let mut counts: HashMap<String, usize> = HashMap::new();
+    for list in array_exprs {
+        let mut operand = &*list;
+        while let Expr::Cast { expr: inner, .. } | Expr::Nested(inner) = operand {
+            operand = inner;
+        }
+        let Expr::Value(literal) = operand else { continue };
+        let count = counts.entry(literal.to_string()).or_default();
+        if (1..EQUAL_LISTS_MAX).contains(count) {
+            let nulls = std::iter::repeat_n(Expr::value(Value::Null), *count - 1);
+            *list = call("coalesce", [take(list)].into_iter().chain(nulls).collect());
+        }
+        *count += 1;
+    }
+}
+
 /// Removes integer casts from the NULL bounds of a series, which accepts only an untyped NULL. Such
-/// casts stand for the parameters of a statement that is described.
-fn untype_null_bounds(factor: &mut TableFactor) {
+/// casts stand for the parameters of a statement that is described. Other constants get 64 bits.
+fn retype_bounds(factor: &mut TableFactor) {
     let TableFactor::Table { name, args: Some(args), .. } = factor else { return };
     if ![SERIES, RANGE].contains(&last_name(name).as_str()) {
         return;
     }
+    let find_input = |part: &Expr| match part {
+        Expr::Identifier(_) | Expr::CompoundIdentifier(_) | Expr::Subquery(_) => {
+            ControlFlow::Break(())
+        }
+        _ => ControlFlow::Continue(()),
+    };
+    let is_constant = args.args.walk_exprs(find_input).is_continue();
     for arg in &mut args.args {
-        if let FunctionArg::Unnamed(FunctionArgExpr::Expr(bound)) = arg
-            && is_null_integer(bound)
-        {
-            *bound = Expr::value(Value::Null);
+        if let FunctionArg::Unnamed(FunctionArgExpr::Expr(bound)) = arg {
+            if is_null_integer(bound) {
+                *bound = Expr::value(Value::Null);
+            } else if is_constant && is_narrow_integer(bound) {
+                *bound = Expr::Cast {
+                    kind: CastKind::Cast,
+                    expr: Box::new(take(bound)),
+                    data_type: DataType::BigInt(None),
+                    array: false,
+                    format: None,
+                };
+            }
         }
     }
 }
 
+fn is_narrow_integer(expr: &Expr) -> bool {
+    use DataType::{Int, Int2, Int4, Integer, SmallInt};
+    matches!(
+        syntax::bare(expr),
+        Expr::Cast { data_type: SmallInt(_) | Int(_) | Integer(_) | Int2(_) | Int4(_), .. }
+    )
+}
+
 fn is_null_integer(expr: &Expr) -> bool {
     use DataType::{BigInt, Int, Int2, Int4, Int8, Integer, SmallInt};
-    match expr {
+    match syntax::bare(expr) {
         Expr::Value(value) => value.value == Value::Null,
         Expr::Cast {
             expr,
@@ -299,13 +346,7 @@ fn list_function(name: &str) -> String {
 
 /// Returns the list of the numbers from 1 to the length of the longest list.
 fn positions(lists: Vec<Expr>) -> Expr {
-    let lengths = lists.into_iter().map(|list| Expr::Cast {
-        kind: CastKind::Cast,
-        expr: Box::new(call("array_length", vec![list])),
-        data_type: DataType::BigInt(None),
-        array: false,
-        format: None,
-    });
+    let lengths = lists.into_iter().map(syntax::length_of);
     let one = Expr::value(Value::Number("1".into(), false));
     call(SERIES, vec![one, call("greatest", lengths.collect())])
 }

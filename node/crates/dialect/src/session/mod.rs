@@ -1,6 +1,7 @@
 //! The functions that concern the client's session: `current_setting`, `set_config` and
 //! `pg_advisory_unlock_all`. [`functions`] binds those that policies and views may use.
 
+mod advisory_locks;
 pub(super) mod functions;
 
 use std::sync::{Arc, LazyLock};
@@ -18,7 +19,8 @@ use datafusion::logical_expr::{
 
 use super::Rules;
 
-pub(super) const RULES: Rules = Rules { prepare, ..Rules::NONE };
+pub(super) const RULES: Rules =
+    Rules { prepare, syntax: |statement, _| advisory_locks::check(statement), ..Rules::NONE };
 
 fn prepare(state: &mut SessionState) -> Result<()> {
     let settings = SessionSettings::of(state);
@@ -26,7 +28,7 @@ fn prepare(state: &mut SessionState) -> Result<()> {
         let function = SessionFunction { kind, settings: Arc::clone(&settings) };
         state.register_udf(Arc::new(ScalarUDF::new_from_impl(function)))?;
     }
-    Ok(())
+    advisory_locks::register(state, &settings)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -35,7 +37,7 @@ enum Kind {
     CurrentSetting,
     /// Changes a setting once the statement has ended.
     SetConfig,
-    /// Does nothing, since there are no advisory locks. Pools call it to reset a session.
+    /// Frees the session's advisory locks.
     UnlockAll,
 }
 
@@ -89,7 +91,12 @@ impl ScalarUDFImpl for SessionFunction {
                 let rows = 0..call.number_rows;
                 rows.map(|row| set_config(session, &args, row).map(Some)).collect::<Result<_>>()?
             }
-            Kind::UnlockAll => StringArray::from(vec![""; call.number_rows]),
+            Kind::UnlockAll => {
+                if let Some(resources) = session.resources() {
+                    resources.unlock_all();
+                }
+                StringArray::from(vec![""; call.number_rows])
+            }
         };
         Ok(ColumnarValue::Array(Arc::new(values)))
     }

@@ -6,34 +6,62 @@
 use alluvium_functions::scalar::function::{self, Stage};
 use alluvium_functions::scalar::parameters::element_of;
 use alluvium_functions::text::{arrays, output, patterns, strings};
+use alluvium_sql::error::{SqlError, SqlState};
 use alluvium_sql::tree::{PlanTree, Tree};
 use arrow::datatypes::DataType;
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::expr::{ScalarFunction, Sort};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::merge_schema;
 use datafusion::logical_expr::{
-    Between, BinaryExpr, Case, Cast, Expr, ExprSchemable, LogicalPlan, Operator, TryCast, cast, lit,
+    Between, BinaryExpr, Case, Cast, Distinct, Expr, ExprSchemable, LogicalPlan, Operator, TryCast,
+    cast, lit,
 };
 
-use super::json;
 use super::json::literal_text;
+use super::{equal_keys, json, json_arrays, json_recursion};
 
 /// Changes an expression in place, and returns true if it did.
 type Correction = fn(&mut Expr, &DFSchema, &SessionState) -> Result<bool>;
 
 /// Makes the corrections that must tell a written cast from an implied one, or that change a type.
 pub(super) fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+    // The working table of a recursive query has its types already.
+    let mut is_recursive = false;
+    plan.visit_all(|node| {
+        is_recursive |= matches!(node, LogicalPlan::RecursiveQuery(_));
+        Ok(TreeNodeRecursion::Continue)
+    })?;
     let mut is_changed = false;
     let plan = plan.rewrite_all_up(|plan| {
-        let mut plan = correct(plan, state, as_written)?;
+        let mut plan = correct(plan, state, |expr, schema, state| {
+            Ok(equal_keys::in_expr(expr, schema)
+                | array_literals(expr, schema)?
+                | as_written(expr, schema, state)?)
+        })?;
         if let LogicalPlan::Sort(sort) = &mut plan.data {
             plan.transformed |= sort_json(&mut sort.expr, sort.input.schema());
+        } else if let LogicalPlan::RecursiveQuery(query) = &mut plan.data {
+            plan.transformed |= json_recursion::align(query)?;
+        } else if is_changed && let LogicalPlan::Union(union) = &mut plan.data {
+            json::keep_jsonb_in_union(union)?;
+        } else if !is_recursive && let LogicalPlan::Projection(list) = &mut plan.data {
+            plan.transformed |= json::keep_jsonb(&mut list.expr, list.input.schema());
+        } else if !is_recursive && let LogicalPlan::Distinct(Distinct::On(list)) = &mut plan.data {
+            plan.transformed |= json::keep_jsonb(&mut list.select_expr, list.input.schema());
         }
         is_changed |= plan.transformed;
-        if is_changed { plan.map_data(LogicalPlan::recompute_schema) } else { Ok(plan) }
+        if is_changed {
+            plan = plan.map_data(LogicalPlan::recompute_schema)?;
+        }
+        let arrays = json_arrays::find(&plan.data);
+        let plan = plan
+            .transform_data(|node| equal_keys::in_node(node, state))?
+            .transform_data(|node| json_arrays::mark(node, &arrays))?;
+        is_changed |= plan.transformed;
+        Ok(plan)
     });
     Ok(plan?.data)
 }
@@ -111,6 +139,36 @@ fn as_written(expr: &mut Expr, schema: &DFSchema, state: &SessionState) -> Resul
         _ => None,
     };
     Ok(replacement.map(|replacement| *expr = replacement).is_some())
+}
+
+/// Reads the text literals that are alternatives to an array, as in `coalesce(tags, '{}')`.
+fn array_literals(expr: &mut Expr, schema: &DFSchema) -> Result<bool> {
+    let values: Vec<&mut Expr> = match expr {
+        Expr::ScalarFunction(call) if ["coalesce", "greatest", "least"].contains(&call.name()) => {
+            call.args.iter_mut().collect()
+        }
+        Expr::Case(case) => {
+            let results = case.when_then_expr.iter_mut().map(|(_, then)| then);
+            results.chain(&mut case.else_expr).map(AsMut::as_mut).collect()
+        }
+        _ => return Ok(false),
+    };
+    let mut types = values.iter().filter_map(|value| value.get_type(schema).ok());
+    let Some(array) = types.find(|found| matches!(found, DataType::List(_))) else {
+        return Ok(false);
+    };
+    let mut is_changed = false;
+    for text in values.into_iter().filter(|value| has_type(value, schema, DataType::is_string)) {
+        if literal_text(text).is_none() {
+            let error = SqlError::invalid(
+                "an array and TEXT cannot be matched: cast one to the type of the other",
+            );
+            return Err(error.with_state(SqlState::DatatypeMismatch).into());
+        }
+        *text = cast(std::mem::take(text), array.clone());
+        is_changed = true;
+    }
+    Ok(is_changed)
 }
 
 fn has_type(expr: &Expr, schema: &DFSchema, test: impl Fn(&DataType) -> bool) -> bool {

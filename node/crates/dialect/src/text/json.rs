@@ -1,14 +1,16 @@
 //! Plans the operators, comparisons and casts of JSON values.
 
+use alluvium_formats::columns::{JSONB_COLUMN, JSONB_KEY, TYPE_JSON, TYPE_KEY};
 use alluvium_functions::scalar::definition::Definition;
 use alluvium_functions::scalar::parameters::element_of;
 use alluvium_functions::text::json::value::Json;
 use alluvium_functions::text::json::{build, document, extract, order};
 use alluvium_functions::text::output;
 use alluvium_sql::error::{SqlError, SqlState};
-use arrow::datatypes::DataType;
+use alluvium_sql::tree::Tree;
+use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{DFSchema, ExprSchema, Result, ScalarValue};
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable, lit};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, Union, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 use datafusion_functions_json::udfs::json_as_text_udf;
 
@@ -37,6 +39,96 @@ pub(crate) fn is_json(expr: &Expr, schema: &DFSchema) -> bool {
         }
         _ => false,
     }
+}
+
+/// Returns true for a `JSONB` column, and for a `jsonb` value that is computed from one.
+pub(super) fn is_from_jsonb_column(expr: &Expr, schema: &DFSchema) -> bool {
+    let is_stored =
+        |field: &Field| field.metadata().get(JSONB_KEY).is_some_and(|mark| mark == JSONB_COLUMN);
+    let is_column = |part: &Expr| {
+        let field = part.try_as_col().and_then(|column| schema.field_from_column(column).ok());
+        field.is_some_and(|field| field.data_type().is_string() && is_stored(field))
+    };
+    let is_derived = |part: &Expr| is_from_jsonb_column(part, schema);
+    match expr {
+        Expr::Alias(alias) => is_derived(&alias.expr),
+        Expr::Case(case) => {
+            let results = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
+            are_documents(results.map(AsRef::as_ref), schema)
+        }
+        Expr::ScalarFunction(call) if ["coalesce", "nullif"].contains(&call.name()) => {
+            are_documents(call.args.iter(), schema)
+        }
+        Expr::ScalarFunction(call)
+            if [extract::FIELD.name(), extract::PATH.name(), extract::LISTED_PATH.name()]
+                .contains(&call.name()) =>
+        {
+            call.args.first().is_some_and(is_derived)
+        }
+        Expr::ScalarFunction(call) if call.name().contains("jsonb") => {
+            expr.exists(|part| Ok(is_column(part))).unwrap_or(false) && is_json(expr, schema)
+        }
+        _ => is_column(expr),
+    }
+}
+
+/// Returns true if one alternative is from a `JSONB` column, and none is plain text.
+fn are_documents<'a>(
+    mut alternatives: impl Iterator<Item = &'a Expr> + Clone,
+    schema: &DFSchema,
+) -> bool {
+    alternatives.clone().any(|value| is_from_jsonb_column(value, schema))
+        && alternatives.all(|value| {
+            is_json(value, schema)
+                || value.as_literal().is_some_and(ScalarValue::is_null)
+                || literal_text(value).is_some_and(|text| Json::parse(text).is_ok())
+        })
+}
+
+/// Gives the items of a select list that are computed from a `JSONB` column the type of that
+/// column. Returns true if there are any.
+pub(super) fn keep_jsonb(items: &mut [Expr], schema: &DFSchema) -> bool {
+    let mut is_changed = false;
+    for item in items.iter_mut().filter(|item| is_from_jsonb_column(item, schema)) {
+        let value = item.clone().unalias();
+        if value.try_as_col().is_none() {
+            let (table, name) = item.qualified_name();
+            *item = document::AS_JSONB_COLUMN.call(vec![value]).alias_qualified(table, name);
+            is_changed = true;
+        }
+    }
+    is_changed
+}
+
+/// Passes the types of [`keep_jsonb`] on to a union, whose schema DataFusion would keep.
+pub(super) fn keep_jsonb_in_union(union: &mut Union) -> Result<()> {
+    let mut fields: Vec<(_, FieldRef)> = Vec::new();
+    for (index, (table, field)) in union.schema.iter().enumerate() {
+        let mut field = Field::clone(field);
+        let mut inputs = union.inputs.iter().map(|input| input.schema());
+        if inputs
+            .all(|input| is_from_jsonb_column(&Expr::from(input.qualified_field(index)), input))
+        {
+            field.set_metadata(union.inputs[0].schema().field(index).metadata().clone());
+        }
+        fields.push((table.cloned(), field.into()));
+    }
+    if !fields.iter().map(|(_, field)| field).eq(union.schema.fields()) {
+        union.schema =
+            DFSchema::new_with_metadata(fields, DFSchema::metadata(&union.schema).clone())?.into();
+    }
+    Ok(())
+}
+
+/// Returns true for an array that has the mark of JSON on its own field.
+fn is_array(expr: &Expr, schema: &DFSchema) -> bool {
+    let may_be_marked = matches!(expr, Expr::Column(_) | Expr::ScalarSubquery(_))
+        || matches!(expr, Expr::ScalarFunction(call) if call.name().contains("json"));
+    may_be_marked
+        && expr.to_field(schema).is_ok_and(|(_, field)| {
+            field.data_type().is_nested()
+                && field.metadata().get(TYPE_KEY).is_some_and(|mark| mark == TYPE_JSON)
+        })
 }
 
 /// Returns the text of a string literal.
@@ -194,6 +286,11 @@ fn is_stored(operands: &[&mut Expr], schema: &DFSchema) -> bool {
 
 /// Prepares the operand of a cast to `target` if it is JSON, and returns true then.
 pub(crate) fn cast(operand: &mut Expr, target: &DataType, schema: &DFSchema) -> bool {
+    if is_array(operand, schema) {
+        let unmarked = if target.is_string() { output::AS_TEXT } else { output::AS_TEXTS };
+        unmarked.wrap(operand);
+        return true;
+    }
     if !is_json(operand, schema) {
         return false;
     }
@@ -208,8 +305,34 @@ pub(crate) fn cast(operand: &mut Expr, target: &DataType, schema: &DFSchema) -> 
 
 /// Marks the JSON arguments of a function that makes JSON. Returns true if there are any.
 pub(crate) fn embed(function: &str, args: &mut [Expr], schema: &DFSchema) -> bool {
-    let json = args.iter_mut().filter(|arg| build::takes_values(function) && is_json(arg, schema));
-    json.map(|arg| build::EMBED.wrap(arg)).count() != 0
+    build::takes_values(function) && embed_all(args.iter_mut(), schema)
+}
+
+/// Marks the values that are JSON, also as the fields of a row.
+fn embed_all<'a>(values: impl Iterator<Item = &'a mut Expr>, schema: &DFSchema) -> bool {
+    let mut is_changed = false;
+    for value in values {
+        is_changed |= match value {
+            _ if is_json(value, schema) => {
+                build::EMBED.wrap(value);
+                true
+            }
+            _ if is_array(value, schema) => {
+                document::OF_ELEMENTS.wrap(value);
+                build::EMBED.wrap(value);
+                true
+            }
+            Expr::ScalarFunction(row) if row.name() == "named_struct" => {
+                embed_all(row.args.iter_mut(), schema)
+            }
+            Expr::Case(case) => match (case.when_then_expr.as_mut_slice(), &case.else_expr) {
+                ([(_, only)], None) => embed_all(std::iter::once(only.as_mut()), schema),
+                _ => false,
+            },
+            _ => false,
+        };
+    }
+    is_changed
 }
 
 /// Refuses the least or greatest of extracted values, whose texts would be compared.

@@ -6,7 +6,10 @@
 //! another meaning.
 
 mod corrections;
+mod equal_keys;
 pub(super) mod json;
+mod json_arrays;
+mod json_recursion;
 mod operators;
 mod syntax;
 

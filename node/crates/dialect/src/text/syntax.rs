@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use alluvium_functions::scalar::definition::Definition;
 use alluvium_functions::text::json::build::EMBED;
-use alluvium_functions::text::json::document::{AS_JSON, AS_JSONB};
+use alluvium_functions::text::json::document::{AS_JSON, AS_JSONB, AS_JSONBS, AS_JSONS};
 use alluvium_functions::text::{patterns, strings};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::walk::Edit;
@@ -42,7 +42,11 @@ fn rewrite_one(expr: &mut Expr) -> Result<(), SqlError> {
             data_type: DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)),
             ..
         } => {
-            if let Some((function, Some(length))) = text_type(element) {
+            if matches!(**element, DataType::JSON | DataType::JSONB) {
+                let function = if **element == DataType::JSON { AS_JSONS } else { AS_JSONBS };
+                **element = DataType::Text;
+                *expr = call(function.name(), vec![take(expr)]);
+            } else if let Some((function, Some(length))) = text_type(element) {
                 if function.name() != strings::VARCHAR.name() {
                     let reason = format!("a cast to {element}[] is not supported; cast to TEXT[]");
                     return Err(SqlError::unsupported(reason));
@@ -81,6 +85,9 @@ fn rewrite_one(expr: &mut Expr) -> Result<(), SqlError> {
             let name = function.name.to_string().to_lowercase();
             if name.starts_with("jsonb_path_") {
                 return Err(no_path_language(&name));
+            }
+            if name == "row_to_json" {
+                function.name = ObjectName::from(vec![Ident::new("to_json")]);
             }
             if let Some(kind @ ("json" | "jsonb")) = name.strip_suffix("_agg") {
                 aggregate_json(expr, &format!("to_{kind}"));
@@ -129,7 +136,10 @@ fn aggregate_json(expr: &mut Expr, convert: &str) {
         && let FunctionArguments::List(list) = &mut function.args
         && let [FunctionArg::Unnamed(FunctionArgExpr::Expr(value))] = list.args.as_mut_slice()
     {
-        *value = call(EMBED.name(), vec![call(convert, vec![take(value)])]);
+        // With `DISTINCT`, the value must stay the sort key.
+        if list.duplicate_treatment.is_none() || list.clauses.is_empty() {
+            *value = call(EMBED.name(), vec![call(convert, vec![take(value)])]);
+        }
         function.name = ObjectName::from(vec![Ident::new("array_agg")]);
         *expr = call(convert, vec![take(expr)]);
     }

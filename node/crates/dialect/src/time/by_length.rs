@@ -6,6 +6,7 @@
 //! and `max` run over ranks that can be turned back into intervals. So does `sum`, over
 //! numbers, because Arrow's sum of intervals wraps around.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use alluvium_functions::scalar::types::Type;
@@ -24,6 +25,7 @@ use datafusion::logical_expr::{
 
 use super::common_type::is_comparison;
 use super::walk;
+use crate::relations::list_items::wrap_new_items;
 
 fn is_interval(expr: &Expr, schema: &DFSchema) -> bool {
     matches!(expr.get_type(schema), Ok(DataType::Interval(_)))
@@ -114,7 +116,9 @@ impl ByLength<'_> {
                 self.keys([&mut **expr, &mut **low, &mut **high], schema)
             }
             Expr::InList(InList { expr, list, .. }) => {
-                self.keys([&mut **expr], schema) && self.keys(list, schema)
+                // A `nullif` of intervals has become a `CASE`.
+                let is_wrapped = wrap_new_items(list);
+                (self.keys([&mut **expr], schema) && self.keys(list, schema)) || is_wrapped
             }
             Expr::Case(Case { expr: Some(expr), when_then_expr, .. }) => {
                 let whens = when_then_expr.iter_mut().map(|(when, _)| &mut **when);
@@ -262,7 +266,10 @@ impl ByLength<'_> {
         let mut columns: Vec<Expr> =
             aggregate.schema.columns().into_iter().map(Expr::Column).collect();
         let mut calls = self.encoded_calls(&aggregate.aggr_expr, input, &mut columns);
+        // A key that is repeated has only one column.
         let mut groups = aggregate.group_expr.clone();
+        let mut seen = HashSet::new();
+        groups.retain(|group| seen.insert(group.clone()));
         for (index, group) in groups.iter_mut().enumerate() {
             if let Expr::GroupingSet(set) = group {
                 if set.distinct_expr().into_iter().any(|key| is_interval(key, input)) {

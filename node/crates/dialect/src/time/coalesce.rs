@@ -1,7 +1,7 @@
 //! Lets `coalesce` take a time and a text, as in `coalesce(ended_at, '9999-12-31')`.
 //!
 //! DataFusion rejects such a call while it plans the statement, before any rewrite of the plan.
-//! The same holds for bytes and a text.
+//! The same holds for bytes or an array, and a text.
 
 use std::sync::Arc;
 
@@ -25,6 +25,14 @@ pub(super) fn register(state: &mut SessionState) -> Result<()> {
     Ok(())
 }
 
+/// Returns the type of an array whose alternatives are texts or of the same type.
+fn array_type(types: &[DataType]) -> Option<DataType> {
+    let array = types.iter().find(|found| matches!(found, DataType::List(_)))?;
+    let fits =
+        |found: &DataType| found.equals_datatype(array) || found.is_string() || found.is_null();
+    types.iter().all(fits).then(|| array.clone())
+}
+
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct OfCommonType {
     plain: Arc<ScalarUDF>,
@@ -43,7 +51,10 @@ impl ScalarUDFImpl for OfCommonType {
         match common_type(types.iter().cloned()) {
             Some(common) => Ok(vec![common; types.len()]),
             None => self.plain.coerce_types(types).or_else(|error| {
-                operands::common_type(types).map(|common| vec![common; types.len()]).ok_or(error)
+                operands::common_type(types)
+                    .or_else(|| array_type(types))
+                    .map(|common| vec![common; types.len()])
+                    .ok_or(error)
             }),
         }
     }

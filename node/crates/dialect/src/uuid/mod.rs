@@ -9,6 +9,7 @@ mod coercion;
 
 use std::collections::HashMap;
 
+use alluvium_functions::text::json::build;
 use alluvium_functions::uuid;
 use alluvium_functions::uuid::Conversion;
 use arrow::datatypes::Field;
@@ -25,9 +26,13 @@ pub(super) const RULES: Rules = Rules {
     ..Rules::NONE
 };
 
-/// Returns the metadata that marks the field as a UUID, which is empty for other types.
+/// Returns the metadata that marks the field as a UUID or JSON, which is empty for other types.
 pub fn mark_of(field: &Field) -> HashMap<String, String> {
-    if is_marked(field) { field.metadata().clone() } else { HashMap::new() }
+    if is_marked(field) || build::is_marked(field) {
+        field.metadata().clone()
+    } else {
+        HashMap::new()
+    }
 }
 
 /// Restores the mark of `wanted` on `value`, whose own field is `found`.

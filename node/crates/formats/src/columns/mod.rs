@@ -11,6 +11,7 @@
 //! are the same in all three schemas and match those of the Parquet reader.
 
 mod hidden;
+pub mod offsets;
 #[cfg(test)]
 mod tests;
 
@@ -33,6 +34,12 @@ pub const APPENDED_AT: &str = "_appended_at";
 pub const TYPE_KEY: &str = "alluvium.type";
 /// The value of [`TYPE_KEY`] of a JSON column.
 pub const TYPE_JSON: &str = "json";
+/// The metadata key that a `JSONB` field has besides the mark of JSON, which older clients know.
+pub const JSONB_KEY: &str = "alluvium.jsonb";
+/// The value of [`JSONB_KEY`] of a stored column.
+pub const JSONB_COLUMN: &str = "column";
+/// The value of [`JSONB_KEY`] of the result of a function.
+pub const JSONB_RESULT: &str = "result";
 /// The value of [`TYPE_KEY`] of a UUID column. A list of UUIDs has it on its own field, because the
 /// SQL engine loses the metadata of items.
 pub const TYPE_UUID: &str = "uuid";
@@ -94,7 +101,9 @@ pub fn log_type(column_type: &ColumnType) -> DataType {
         &ColumnType::Numeric { precision, scale } => {
             DataType::Decimal128(precision, i8::try_from(scale).expect("a scale is at most 38"))
         }
-        ColumnType::Text | ColumnType::Json | ColumnType::Uuid => DataType::Utf8,
+        ColumnType::Text | ColumnType::Json | ColumnType::Jsonb | ColumnType::Uuid => {
+            DataType::Utf8
+        }
         ColumnType::Bytes => DataType::Binary,
         ColumnType::Date => DataType::Date32,
         ColumnType::Time => DataType::Time64(TimeUnit::Microsecond),
@@ -164,8 +173,14 @@ pub fn column_type_of(data_type: &DataType) -> Option<ColumnType> {
 #[must_use]
 pub fn column_type_of_field(field: &Field) -> Option<ColumnType> {
     let marked = field.metadata().get(TYPE_KEY).map(String::as_str);
+    let json = || {
+        if field.metadata().contains_key(JSONB_KEY) { ColumnType::Jsonb } else { ColumnType::Json }
+    };
     match (column_type_of(field.data_type())?, marked) {
-        (ColumnType::Text, Some(TYPE_JSON)) => Some(ColumnType::Json),
+        (ColumnType::Text, Some(TYPE_JSON)) => Some(json()),
+        (ColumnType::List(item), Some(TYPE_JSON)) if *item == ColumnType::Text => {
+            Some(ColumnType::List(Box::new(json())))
+        }
         (other, Some(TYPE_UUID)) => Some(with_uuids(other)),
         (other, _) => Some(other),
     }
@@ -227,7 +242,11 @@ pub fn field(name: &str, column_type: &ColumnType, nullable: bool) -> Field {
 
 fn item_field(item: &ColumnType) -> Field {
     let field = Field::new_list_field(log_type(item), true);
-    if *item == ColumnType::Json { marked(field, TYPE_JSON) } else { field }
+    let mut field = if item.is_json() { marked(field, TYPE_JSON) } else { field };
+    if *item == ColumnType::Jsonb {
+        field.metadata_mut().insert(JSONB_KEY.into(), JSONB_COLUMN.into());
+    }
+    field
 }
 
 fn marked(field: Field, mark: &str) -> Field {
@@ -242,7 +261,9 @@ fn appended_at_field() -> Field {
     Field::new(APPENDED_AT, log_type(&ColumnType::TimestampTz), false)
 }
 
-fn scan_type(log_type: &DataType) -> DataType {
+/// Returns the type in which SQL reads a column of the log.
+#[must_use]
+pub fn scan_type(log_type: &DataType) -> DataType {
     match log_type {
         DataType::Utf8 => DataType::Utf8View,
         DataType::Binary => DataType::BinaryView,

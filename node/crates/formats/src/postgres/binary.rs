@@ -28,7 +28,7 @@ pub fn text_of(column_type: &ColumnType, bytes: &[u8]) -> Result<String, String>
         ColumnType::Text => utf8(bytes)?,
         ColumnType::Uuid => Uuid::from_bytes(bytes).ok_or_else(invalid)?.to_string(),
         // `jsonb` has a version byte before the text; `json` does not.
-        ColumnType::Json => utf8(bytes.strip_prefix(&[1]).unwrap_or(bytes))?,
+        ColumnType::Json | ColumnType::Jsonb => utf8(bytes.strip_prefix(&[1]).unwrap_or(bytes))?,
         ColumnType::Bytes => {
             let mut text = String::from("\\x");
             bytes.iter().for_each(|byte| text.push_str(&format!("{byte:02x}")));

@@ -1,6 +1,6 @@
 //! Maps between column types and PostgreSQL's type OIDs and names.
 
-use alluvium_core::schema::ColumnType;
+use alluvium_core::schema::{Column, ColumnType, DeclaredType};
 use arrow::datatypes::{DataType, Field};
 
 use crate::columns;
@@ -48,6 +48,11 @@ const fn known(
 const TEXT: u32 = 25;
 /// The OID of `uuid`.
 pub const UUID: u32 = 2950;
+/// The OID of `jsonb`.
+pub const JSONB: u32 = 3802;
+
+/// The key in the metadata of a list of texts that is sent as `name[]`.
+pub const NAME_LIST_KEY: &str = "alluvium.name_list";
 
 /// The supported types, excluding array types.
 pub const PG_TYPES: [PgTypeRow; 26] = [
@@ -76,13 +81,15 @@ pub const PG_TYPES: [PgTypeRow; 26] = [
     known(2205, "regclass", "regclass", 4, "N", 2210),
     known(2206, "regtype", "regtype", 4, "N", 2211),
     known(UUID, "uuid", "uuid", 16, "U", 2951),
-    known(3802, "jsonb", "jsonb", -1, "U", 3807),
+    known(JSONB, "jsonb", "jsonb", -1, "U", 3807),
 ];
 
 /// Returns the type of a result or table column. Types without a PostgreSQL equivalent map to
 /// `text`.
 pub fn pg_type(field: &Field) -> PgType {
-    columns::column_type_of_field(field).map_or(plain(TEXT), |column_type| of(&column_type))
+    let own =
+        columns::column_type_of_field(field).map_or(plain(TEXT), |column_type| of(&column_type));
+    if own.oid == 1009 && field.metadata().contains_key(NAME_LIST_KEY) { plain(1003) } else { own }
 }
 
 /// Returns the PostgreSQL type that represents a column type.
@@ -101,19 +108,45 @@ pub fn of(column_type: &ColumnType) -> PgType {
         ColumnType::Text => TEXT,
         ColumnType::Bytes => 17,
         ColumnType::Uuid => UUID,
+        ColumnType::Jsonb => JSONB,
         ColumnType::Date => 1082,
         ColumnType::Time => 1083,
         ColumnType::Timestamp => 1114,
         ColumnType::TimestampTz => 1184,
         ColumnType::Interval => 1186,
         ColumnType::Json | ColumnType::Struct(_) => 114,
+        // A list of lists or structs is sent as one JSON value.
+        ColumnType::List(item) if matches!(**item, ColumnType::List(_) | ColumnType::Struct(_)) => {
+            114
+        }
         ColumnType::List(item) => match by_oid(of(item).oid) {
             Some(item) => return PgType { oid: item.array, size: -1, modifier: -1 },
-            // Nested lists are sent as JSON.
             None => 114,
         },
     };
     plain(oid)
+}
+
+/// Returns the type of a column as its table declares it.
+pub fn declared(column: &Column) -> PgType {
+    let stored = of(&column.column_type);
+    let modifier = |number: u32| i32::try_from(number).unwrap_or(-1);
+    let length = |length: u32| modifier(length.saturating_add(4));
+    match column.options.declared.filter(|_| by_oid(stored.oid).is_some()) {
+        None => stored,
+        Some(DeclaredType::Varchar(most)) => {
+            PgType { modifier: most.map_or(-1, length), ..plain(1043) }
+        }
+        Some(DeclaredType::Char(exact)) => PgType { modifier: length(exact), ..plain(1042) },
+        Some(DeclaredType::Precision(digits)) => PgType { modifier: modifier(digits), ..stored },
+        Some(DeclaredType::Numeric) => PgType { modifier: -1, ..stored },
+    }
+}
+
+/// Returns the name of a type in `pg_type`.
+pub fn catalog_name(oid: u32) -> Option<String> {
+    let known = PG_TYPES.iter().find(|known| known.oid == oid || known.array == oid)?;
+    Some(format!("{}{}", if known.oid == oid { "" } else { "_" }, known.name))
 }
 
 /// Returns the OID of a column type.
@@ -141,7 +174,8 @@ pub fn column_type_of(oid: u32) -> Option<ColumnType> {
         21 => ColumnType::SmallInt,
         23 | 26 => ColumnType::Integer,
         18 | 19 | TEXT | 1042 | 1043 => ColumnType::Text,
-        114 | 3802 => ColumnType::Json,
+        // Copies of remote tables keep the text that their server sends.
+        114 | JSONB => ColumnType::Json,
         UUID => ColumnType::Uuid,
         700 => ColumnType::Real,
         701 => ColumnType::Double,
@@ -162,9 +196,12 @@ pub fn column_type_of(oid: u32) -> Option<ColumnType> {
 
 /// Returns the OID for any of a type's names.
 pub fn by_name(name: &str) -> Option<u32> {
-    let name = name.trim().to_lowercase();
+    let mut name = name.trim().to_lowercase().replace('"', "");
+    if let Some((start, rest)) = name.split_once('(') {
+        name = format!("{}{}", start.trim_end(), rest.split_once(')')?.1);
+    }
     let name = name.strip_prefix("pg_catalog.").unwrap_or(&name);
-    let (name, is_array) = match name.strip_suffix("[]") {
+    let (name, is_array) = match name.strip_suffix("[]").or(name.strip_prefix('_')) {
         Some(item) => (item, true),
         None => (name, false),
     };
@@ -188,6 +225,12 @@ pub fn shown(oid: u32, modifier: Option<i32>) -> Option<String> {
         Some(modifier) if oid == 1700 && 4 <= modifier => {
             let (precision, scale) = ((modifier - 4) >> 16, (modifier - 4) & 0xffff);
             Some(format!("numeric({precision},{scale})"))
+        }
+        Some(modifier) if [1042, 1043].contains(&oid) && 4 <= modifier => {
+            Some(format!("{}({})", known.shown, modifier - 4))
+        }
+        Some(precision @ 0..) if [1083, 1114, 1184].contains(&oid) => {
+            Some(known.shown.replacen(' ', &format!("({precision}) "), 1))
         }
         Some(_) | None => Some(known.shown.into()),
     }

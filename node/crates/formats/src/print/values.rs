@@ -189,7 +189,7 @@ fn holds_json(field: &FieldRef) -> bool {
     while let Some(ColumnType::List(item)) = column_type {
         column_type = Some(*item);
     }
-    column_type == Some(ColumnType::Json)
+    column_type.as_ref().is_some_and(ColumnType::is_json)
 }
 
 struct Hex<A>(A);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use alluvium_core::schema::{Column, ColumnType, EpochUnit};
+use alluvium_core::schema::{Column, ColumnType, DeclaredType, EpochUnit};
 use arrow::array::{
     Array, ArrayRef, AsArray as _, BinaryArray, Int64Array, ListArray, StringArray, StringBuilder,
     StructArray, TimestampMicrosecondArray, new_null_array,
@@ -36,7 +36,22 @@ pub fn convert(array: &ArrayRef, column: &Column) -> Result<ArrayRef, BadValue> 
 
 /// Casts `array` to the log type of `column`.
 pub(super) fn cast_column(array: &ArrayRef, column: &Column) -> CastResult {
+    if is_padded_key(column) {
+        let texts = cast_to(array, &ColumnType::Text, None)?;
+        return cells::read_texts(
+            ColumnReader::new(column, texts.len()),
+            texts.as_string::<i32>(),
+            &ValueStyle::STANDARD,
+        );
+    }
     cast_to(array, &column.column_type, column.options.epoch_unit)
+}
+
+/// Returns true for a `CHAR(n)` column of a primary key, whose spaces at the end do not count.
+pub(super) fn is_padded_key(column: &Column) -> bool {
+    column.options.is_key
+        && column.column_type == ColumnType::Text
+        && matches!(column.options.declared, Some(DeclaredType::Char(_)))
 }
 
 /// Casts `array` to a log type, with `unit` for numbers that are given as times.
@@ -56,6 +71,7 @@ fn cast_to(array: &ArrayRef, column_type: &ColumnType, unit: Option<EpochUnit>) 
     match (column_type, &target) {
         (ColumnType::Text, _) => cast_scalar(array, column_type, &target),
         (ColumnType::Json, _) => cast_json(array),
+        (ColumnType::Jsonb, _) => read_texts(cast_json(array)?.as_string(), column_type, unit),
         _ if *found == DataType::Utf8 => read_texts(array.as_string(), column_type, unit),
         (ColumnType::List(_), _) if is_map => {
             cast_to(&nested::map_entries(array), column_type, unit)

@@ -66,6 +66,15 @@ impl<'a> KeyColumn<'a> {
         }
     }
 
+    /// Returns the value at `row` as the key of a Kafka record. A null counts as empty.
+    pub fn bytes(&self, row: usize) -> &[u8] {
+        match self {
+            KeyColumn::Text(column) if column.is_valid(row) => column.value(row).as_bytes(),
+            KeyColumn::Bytes(column) if column.is_valid(row) => column.value(row),
+            _ => &[],
+        }
+    }
+
     /// Appends the value at `row` to `key`.
     #[inline]
     pub fn push(&self, row: usize, key: &mut KeyBytes) {

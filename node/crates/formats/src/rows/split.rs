@@ -2,6 +2,7 @@
 
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::routing::{self, KeyBytes};
+use alluvium_core::schema::partitioning::Partitioner;
 use alluvium_core::stream::StreamDefinition;
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
 use arrow::compute::take_record_batch;
@@ -23,7 +24,7 @@ pub fn split(
     if batch.num_rows() == 0 {
         return Vec::new();
     }
-    let partition_count = definition.partitions;
+    let partition_count = definition.routed_partitions();
     if partition_count == 1 || definition.partition_by.is_empty() {
         return vec![(PartitionNumber(round_robin % partition_count), batch.clone())];
     }
@@ -37,8 +38,11 @@ pub fn partitions_of(
     batch: &RecordBatch,
     round_robin: u32,
 ) -> Vec<PartitionNumber> {
-    if definition.partitions == 1 || definition.partition_by.is_empty() {
-        return vec![PartitionNumber(round_robin % definition.partitions); batch.num_rows()];
+    if definition.routed_partitions() == 1 || definition.partition_by.is_empty() {
+        return vec![
+            PartitionNumber(round_robin % definition.routed_partitions());
+            batch.num_rows()
+        ];
     }
     partitions_by_key(definition, batch)
 }
@@ -53,7 +57,7 @@ pub fn split_by_partition(
     let Some(&first) = partitions.first() else {
         return Vec::new();
     };
-    let mut counts = vec![0_usize; definition.partitions as usize];
+    let mut counts = vec![0_usize; definition.routed_partitions() as usize];
     for partition in partitions {
         counts[partition.0 as usize] += 1;
     }
@@ -92,13 +96,18 @@ pub fn key_hashes(keys: &[ArrayRef]) -> Vec<u64> {
 fn partitions_by_key(definition: &StreamDefinition, batch: &RecordBatch) -> Vec<PartitionNumber> {
     let columns: Vec<_> =
         definition.partition_by.iter().map(|&index| KeyColumn::new(batch.column(index))).collect();
+    let count = definition.routed_partitions();
+    if definition.schema.partitioning().partitioner == Partitioner::Murmur2 {
+        let hashes = (0..batch.num_rows()).map(|row| routing::murmur2(columns[0].bytes(row)));
+        return hashes.map(|hash| routing::partition_of_hash(hash, count)).collect();
+    }
     let mut key = KeyBytes::new();
     let partition_of = |row| {
         key.clear();
         for column in &columns {
             column.push(row, &mut key);
         }
-        key.partition(definition.partitions)
+        key.partition(count)
     };
     (0..batch.num_rows()).map(partition_of).collect()
 }

@@ -80,7 +80,7 @@ impl Values {
                 let values = Decimal128Builder::with_capacity(capacity).with_data_type(with_type);
                 Values::Numeric { values, precision, scale }
             }
-            ColumnType::Text | ColumnType::Json => {
+            ColumnType::Text | ColumnType::Json | ColumnType::Jsonb => {
                 Values::Text(StringBuilder::with_capacity(capacity, bytes))
             }
             ColumnType::Uuid => {

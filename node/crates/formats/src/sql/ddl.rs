@@ -4,8 +4,13 @@ use std::time::Duration;
 
 use alluvium_core::index::{IndexColumn, IndexDefinition};
 use alluvium_core::meta::split_table_name;
+use alluvium_core::schema::constraint::{Constraint, ConstraintKind, ReferentialAction};
+use alluvium_core::schema::partitioning::Partitioner;
 use alluvium_core::schema::table::HISTORY_DEFAULT;
-use alluvium_core::schema::{Column, ColumnType, Computed, InputPolicy, UnknownFields};
+use alluvium_core::schema::{
+    Column, ColumnType, Computed, DeclaredType, Identity, InputPolicy, UnknownFields,
+};
+use alluvium_core::sequence::{Sequence, SequenceOptions};
 use alluvium_core::stream::{StreamDefinition, Survive};
 use alluvium_core::view::{Dialect, OnError, ViewDefinition, ViewOptions};
 
@@ -15,25 +20,46 @@ use crate::names::is_reserved;
 #[must_use]
 pub fn create_stream(definition: &StreamDefinition) -> String {
     let (columns, table) = (definition.schema.own_columns(), definition.schema.table());
-    let lines: Vec<String> = columns.iter().map(|it| format!("  {}", column(it))).collect();
+    let mut lines: Vec<String> = columns.iter().map(|it| format!("  {}", column(it))).collect();
+    for each in definition.schema.constraints() {
+        if each.unique().is_none_or(|unique| !unique.is_index) {
+            lines.push(format!("  CONSTRAINT {} {}", name(&each.name), constraint(each)));
+        }
+    }
+    let key_name = definition.schema.declarations().key_name.as_deref();
+    let named = key_name.map(|key| format!("CONSTRAINT {} ", name(key))).unwrap_or_default();
     let (stream, lines) = (table_name(&definition.name), lines.join(",\n"));
     let keys = definition.partition_by.iter().map(|&place| name(&columns[place].name));
     let keys = keys.collect::<Vec<_>>().join(", ");
     let text = match table {
-        Some(_) => format!("CREATE TABLE {stream} (\n{lines},\n  PRIMARY KEY ({keys})\n)"),
+        Some(_) => format!("CREATE TABLE {stream} (\n{lines},\n  {named}PRIMARY KEY ({keys})\n)"),
         None if keys.is_empty() => format!("CREATE STREAM {stream} (\n{lines}\n)"),
         None => format!("CREATE STREAM {stream} (\n{lines}\n) PARTITION BY ({keys})"),
     };
+    text + &with(&stream_options(definition))
+}
+
+/// Returns each option of a stream or table, with its value in SQL unless that can be left out.
+#[must_use]
+pub fn stream_options(definition: &StreamDefinition) -> Vec<(&'static str, Option<String>)> {
+    let columns = definition.schema.own_columns();
+    let table = definition.schema.table();
     let history = table.map(|table| table.history).filter(|kept| *kept != HISTORY_DEFAULT);
     let event_time = definition.event_time.map(|place| text_of(&columns[place].name));
     let retention = definition.retention.map(|kept| text_of(&retention_text(Some(kept))));
     let survive = (definition.survive != Survive::Node).then(|| text_of(definition.survive.name()));
+    let partitioning = definition.schema.partitioning();
     let topic = definition.schema.topic();
     let settings =
         Some(crate::topic_settings::text(&topic.settings)).filter(|text| !text.is_empty());
     let options = [
         ("event_time", event_time),
         ("partitions", Some(definition.partitions.to_string())),
+        (
+            "partitioner",
+            (partitioning.partitioner == Partitioner::Murmur2).then(|| text_of("murmur2")),
+        ),
+        ("everywhere", partitioning.is_everywhere.then(|| "true".into())),
         ("retention", retention),
         (
             "local_retention",
@@ -47,7 +73,46 @@ pub fn create_stream(definition: &StreamDefinition) -> String {
         ("topic_format", topic.format.map(|format| text_of(format.name()))),
         ("topic_settings", settings.as_deref().map(text_of)),
     ];
-    text + &with(&[options.as_slice(), &input_options(definition.schema.input())].concat())
+    [options.as_slice(), &input_options(definition.schema.input())].concat()
+}
+
+/// Renders a constraint without its name.
+#[must_use]
+pub fn constraint(constraint: &Constraint) -> String {
+    let list =
+        |columns: &[String]| Vec::from_iter(columns.iter().map(|column| name(column))).join(", ");
+    let columns = list(&constraint.columns);
+    let text = match &constraint.kind {
+        ConstraintKind::Unique(unique) if unique.nulls_distinct => format!("UNIQUE ({columns})"),
+        ConstraintKind::Unique(_) => format!("UNIQUE NULLS NOT DISTINCT ({columns})"),
+        ConstraintKind::Check(condition) => format!("CHECK ({condition})"),
+        ConstraintKind::ForeignKey(key) => {
+            let target = format!("{}({})", qualified(&key.table), list(&key.columns));
+            let mut text = format!("FOREIGN KEY ({columns}) REFERENCES {target}");
+            for (event, action) in [("UPDATE", key.on_update), ("DELETE", key.on_delete)] {
+                if action != ReferentialAction::NoAction {
+                    text += &format!(" ON {event} {}", action.keywords());
+                }
+            }
+            text += if key.is_deferrable { " DEFERRABLE" } else { "" };
+            text += if key.is_deferred { " INITIALLY DEFERRED" } else { "" };
+            text + " NOT ENFORCED"
+        }
+    };
+    if constraint.is_validated { text } else { text + " NOT VALID" }
+}
+
+/// Renders `CREATE SEQUENCE …`.
+#[must_use]
+pub fn create_sequence(sequence: &Sequence) -> String {
+    let SequenceOptions { data_type, start, increment, min, max, cache, cycles } =
+        &sequence.options;
+    format!(
+        "CREATE SEQUENCE {} AS {data_type} START WITH {start} INCREMENT BY {increment} \
+         MINVALUE {min} MAXVALUE {max} CACHE {cache}{}",
+        table_name(&sequence.name),
+        if *cycles { " CYCLE" } else { "" }
+    )
 }
 
 /// Renders the columns of an index.
@@ -68,11 +133,23 @@ pub fn index_columns(index: &IndexDefinition) -> String {
 /// Renders the definition of a column.
 #[must_use]
 pub fn column(column: &Column) -> String {
-    let mut text = format!("{} {}", name(&column.name), column_type(&column.column_type));
+    let spelled = match column.options.declared {
+        None => column_type(&column.column_type),
+        Some(DeclaredType::Varchar(None)) => "VARCHAR".into(),
+        Some(DeclaredType::Varchar(Some(length))) => format!("VARCHAR({length})"),
+        Some(DeclaredType::Char(length)) => format!("CHAR({length})"),
+        Some(DeclaredType::Precision(digits)) => format!("{}({digits})", column.column_type),
+        Some(DeclaredType::Numeric) => "NUMERIC".into(),
+    };
+    let mut text = format!("{} {spelled}", name(&column.name));
     if !column.nullable {
         text += " NOT NULL";
     }
     match &column.options.computed {
+        _ if column.options.identity == Some(Identity::Always) => {
+            text += " GENERATED ALWAYS AS IDENTITY"
+        }
+        _ if column.options.identity.is_some() => text += " GENERATED BY DEFAULT AS IDENTITY",
         None => {}
         Some(Computed::Default(expression)) => text += &format!(" DEFAULT {expression}"),
         Some(Computed::Generated(expression)) => {
@@ -125,15 +202,22 @@ fn input_options(input: &InputPolicy) -> [(&'static str, Option<String>); 3] {
 /// Renders `CREATE [MATERIALIZED] VIEW …`.
 #[must_use]
 pub fn create_view(definition: &ViewDefinition) -> String {
-    let ViewDefinition { name, query, materialized, options, dialect, .. } = definition;
+    let ViewDefinition { name, query, materialized, .. } = definition;
     let kind = if *materialized { "MATERIALIZED VIEW" } else { "VIEW" };
+    format!("CREATE {kind} {}{} AS {query}", table_name(name), with(&view_options(definition)))
+}
+
+/// Like [`stream_options`], for a view.
+#[must_use]
+pub fn view_options(definition: &ViewDefinition) -> Vec<(&'static str, Option<String>)> {
+    let ViewDefinition { options, dialect, .. } = definition;
     let length = |length| {
         let text = retention_text(Some(length).filter(|length| *length != ViewOptions::FOREVER));
         text_of(if text.is_empty() { "0 seconds" } else { &text })
     };
     let lateness = Some(options.lateness).filter(|lateness| !lateness.is_zero());
     let on_error = (options.on_error == OnError::Park).then(|| text_of("park"));
-    let with = with(&[
+    vec![
         ("retention", options.retention.map(length)),
         ("lateness", lateness.map(length)),
         ("emit_final_after", options.emit_final_after.map(length)),
@@ -146,8 +230,7 @@ pub fn create_view(definition: &ViewDefinition) -> String {
         ("replicas", options.sharding.map(|it| it.replicas.to_string())),
         ("time_zone", Some(dialect.time_zone()).filter(|zone| *zone != "UTC").map(text_of)),
         ("dialect", (*dialect == Dialect::Original).then(|| text_of("original"))),
-    ]);
-    format!("CREATE {kind} {name}{with} AS {query}")
+    ]
 }
 
 fn with(options: &[(&str, Option<String>)]) -> String {
@@ -157,7 +240,9 @@ fn with(options: &[(&str, Option<String>)]) -> String {
     if given.is_empty() { String::new() } else { format!(" WITH ({})", given.join(", ")) }
 }
 
-fn text_of(text: &str) -> String {
+/// Renders a string literal.
+#[must_use]
+pub fn text_of(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 

@@ -22,14 +22,15 @@ pub fn split_statements(sql: &str) -> Result<Vec<String>, TokenizeError> {
 fn plain_statement(sql: &str) -> Option<&str> {
     let sql = sql.trim_ascii();
     let statement = sql.strip_suffix(';').unwrap_or(sql).trim_ascii_end();
-    let mut is_quoted = false;
+    let mut quote = None;
     let mut previous = b' ';
     for byte in statement.bytes() {
         match byte {
             b'\\' => return None,
-            b'\'' => is_quoted = !is_quoted,
-            _ if is_quoted || byte.is_ascii_alphanumeric() || byte.is_ascii_whitespace() => {}
-            b',' | b'.' | b'(' | b')' | b'=' | b'<' | b'>' | b'+' | b'*' => {}
+            _ if quote == Some(byte) => quote = None,
+            b'\'' | b'"' if quote.is_none() => quote = Some(byte),
+            _ if quote.is_some() || byte.is_ascii_alphanumeric() || byte.is_ascii_whitespace() => {}
+            b',' | b'.' | b'(' | b')' | b'=' | b'<' | b'>' | b'+' | b'*' | b':' => {}
             b'-' if previous != b'-' => {}
             // The tokenizer rejects some underscores in numbers.
             b'_' if previous.is_ascii_alphabetic() => {}
@@ -37,7 +38,7 @@ fn plain_statement(sql: &str) -> Option<&str> {
         }
         previous = byte;
     }
-    (!is_quoted && !statement.is_empty()).then_some(statement)
+    (quote.is_none() && !statement.is_empty()).then_some(statement)
 }
 
 fn split_by_tokens(sql: &str) -> Result<Vec<String>, TokenizeError> {

@@ -21,6 +21,8 @@ mod accumulate;
 mod declarations;
 mod function;
 mod models;
+pub mod ordered;
+mod percentile;
 pub(crate) mod resolve;
 mod values;
 

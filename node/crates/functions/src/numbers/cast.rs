@@ -52,6 +52,19 @@ pub fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         return Ok(Transformed::no(expr));
     };
     let is_replaced = is_wrong(&from, to) || is_try && is_number(&from) && is_number(to);
+    // Arrow reads a number that is too large for a float as infinity.
+    if !is_try
+        && to.is_floating()
+        && let Expr::Literal(constant, _) = value.as_ref()
+        && let Some(text) = constant.try_as_str().flatten()
+        && text.contains(|letter: char| letter.is_ascii_digit())
+        && let Ok(number) = text.trim().parse::<f64>()
+        && (number.is_infinite() || *to == DataType::Float32 && (number as f32).is_infinite())
+    {
+        let name = if *to == DataType::Float32 { "real" } else { "double precision" };
+        let error = SqlError::invalid(format!("\"{text:.60}\" is out of range for type {name}"));
+        return Err(error.with_state(SqlState::NumericOutOfRange).into());
+    }
     // Some functions take a fraction only as a float literal.
     if (is_replaced || from.is_decimal() && to.is_floating())
         && let Expr::Literal(constant, _) = value.as_ref()

@@ -3,6 +3,7 @@
 //! DataFusion subtracts the rows that leave a frame. For the statistical aggregates, that leaves a
 //! rounding error, so equal values get a variance and a correlation. The bitwise ones cannot do it
 //! at all. Here they are computed from the frame's rows, at a cost that grows with the frame.
+//! Once a frame only loses rows, one pass from its end gives all further results.
 
 use std::sync::Arc;
 
@@ -20,11 +21,13 @@ use datafusion::physical_expr::PhysicalExpr;
 /// The beginnings of the names of the aggregates.
 const FAMILIES: [&str; 7] = ["bit_and", "bit_or", "corr", "covar", "regr_", "stddev", "var"];
 
-/// Replaces the aggregate of a frame that is bounded on both sides.
+/// The retractions in a row after which the pass from the end is worth its higher cost for a row.
+const RETRACTIONS_MAX: usize = 32;
+
+/// Replaces the aggregate of a frame whose start moves.
 pub fn rewrite(mut expr: Expr) -> Transformed<Expr> {
     let Expr::WindowFunction(call) = &mut expr else { return Transformed::no(expr) };
-    let frame = &call.params.window_frame;
-    let is_bounded = !frame.start_bound.is_unbounded() && !frame.end_bound.is_unbounded();
+    let is_bounded = !call.params.window_frame.start_bound.is_unbounded();
     if let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
         && is_bounded
         && FAMILIES.iter().any(|family| function.name().starts_with(family))
@@ -70,6 +73,8 @@ impl AggregateUDFImpl for Recomputed {
             exprs: args.exprs.to_vec(),
             fields: args.expr_fields.to_vec(),
             rows: Vec::new(),
+            retractions: 0,
+            suffixes: Vec::new(),
         }))
     }
 }
@@ -85,11 +90,15 @@ struct Frame {
     fields: Vec<FieldRef>,
     /// An array for each argument, or none before the first row.
     rows: Vec<ArrayRef>,
+    /// The number of times that rows have left since any have entered.
+    retractions: usize,
+    /// The results for the last row, the last two rows and so on, once they are computed.
+    suffixes: Vec<ScalarValue>,
 }
 
 impl Frame {
-    fn accumulated(&self) -> Result<Box<dyn Accumulator>> {
-        let mut accumulator = self.function.accumulator(AccumulatorArgs {
+    fn empty(&self) -> Result<Box<dyn Accumulator>> {
+        self.function.accumulator(AccumulatorArgs {
             return_field: Arc::clone(&self.result),
             schema: &self.schema,
             ignore_nulls: false,
@@ -99,7 +108,21 @@ impl Frame {
             is_distinct: self.is_distinct,
             exprs: &self.exprs,
             expr_fields: &self.fields,
-        })?;
+        })
+    }
+
+    fn compute_suffixes(&mut self, count: usize) -> Result<()> {
+        let mut accumulator = self.empty()?;
+        for row in (0..count).rev() {
+            accumulator
+                .update_batch(&Vec::from_iter(self.rows.iter().map(|rows| rows.slice(row, 1))))?;
+            self.suffixes.push(accumulator.evaluate()?);
+        }
+        Ok(())
+    }
+
+    fn accumulated(&self) -> Result<Box<dyn Accumulator>> {
+        let mut accumulator = self.empty()?;
         if !self.rows.is_empty() {
             accumulator.update_batch(&self.rows)?;
         }
@@ -109,6 +132,8 @@ impl Frame {
 
 impl Accumulator for Frame {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.retractions = 0;
+        self.suffixes.clear();
         if self.rows.is_empty() {
             self.rows = values.to_vec();
             return Ok(());
@@ -121,6 +146,7 @@ impl Accumulator for Frame {
 
     /// Rows leave a frame in the order in which they entered it.
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.retractions += 1;
         for (rows, removed) in self.rows.iter_mut().zip(values) {
             let count = removed.len().min(rows.len());
             *rows = rows.slice(count, rows.len() - count);
@@ -133,7 +159,14 @@ impl Accumulator for Frame {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        self.accumulated()?.evaluate()
+        let count = self.rows.first().map_or(0, |rows| rows.len());
+        if count == 0 || self.retractions <= RETRACTIONS_MAX || self.is_distinct {
+            return self.accumulated()?.evaluate();
+        }
+        if self.suffixes.is_empty() {
+            self.compute_suffixes(count)?;
+        }
+        Ok(self.suffixes[count - 1].clone())
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
@@ -145,6 +178,8 @@ impl Accumulator for Frame {
     }
 
     fn size(&self) -> usize {
-        size_of::<Frame>() + self.rows.iter().map(|it| it.get_array_memory_size()).sum::<usize>()
+        size_of::<Frame>()
+            + size_of_val(&self.suffixes[..])
+            + self.rows.iter().map(|it| it.get_array_memory_size()).sum::<usize>()
     }
 }

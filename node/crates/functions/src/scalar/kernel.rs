@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use alluvium_formats::columns::{TYPE_JSON, TYPE_KEY};
+use alluvium_formats::columns::{JSONB_COLUMN, JSONB_KEY, JSONB_RESULT, TYPE_JSON, TYPE_KEY};
 use alluvium_sql::error::SqlError;
 use arrow::array::{
     Array, ArrayRef, BinaryArray, BooleanArray, Int32Array, Int64Array, ListBuilder, StringBuilder,
@@ -34,10 +34,16 @@ pub(crate) enum Kernel {
     Bytes(fn(Row<'_>) -> Outcome<Vec<u8>>),
     Text(TextKernel),
     Json(TextKernel),
+    Jsonb(TextKernel),
+    /// `JSONB` with the mark of a stored column.
+    JsonbColumn(TextKernel),
     /// JSON that clients receive as text, as the results of `->` and `#>`.
     JsonText(TextKernel),
     Texts(fn(Row<'_>) -> Outcome<Texts>),
     Jsons(fn(Row<'_>) -> Outcome<Texts>),
+    /// `JSON[]`, marked on its own field. A constant array loses the mark of its items.
+    JsonArray(fn(Row<'_>) -> Outcome<Texts>),
+    JsonbArray(fn(Row<'_>) -> Outcome<Texts>),
     /// An array of arrays of text.
     TextRows(fn(Row<'_>) -> Outcome<Vec<Texts>>),
     /// Any type, as a function of the first argument's, and the code for a whole batch.
@@ -64,6 +70,10 @@ impl Kernel {
             Kernel::Bytes(_) => field(DataType::Binary),
             Kernel::Text(_) => field(DataType::Utf8),
             Kernel::Json(_) => json_field(name),
+            Kernel::Jsonb(_) => jsonb_field(name, JSONB_RESULT),
+            Kernel::JsonbColumn(_) => jsonb_field(name, JSONB_COLUMN),
+            Kernel::JsonArray(_) => json_field(name).with_data_type(texts()),
+            Kernel::JsonbArray(_) => jsonb_field(name, JSONB_RESULT).with_data_type(texts()),
             Kernel::JsonText(_) => field(DataType::Utf8).with_metadata(json_field_metadata()),
             Kernel::Texts(_) => field(texts()),
             Kernel::Jsons(_) => field(DataType::List(json_item())),
@@ -85,6 +95,12 @@ fn json_item() -> FieldRef {
     Arc::new(json_field(Field::LIST_FIELD_DEFAULT_NAME))
 }
 
+fn jsonb_field(name: &str, mark: &str) -> Field {
+    let mut field = json_field(name);
+    field.metadata_mut().insert(JSONB_KEY.into(), mark.into());
+    field
+}
+
 impl Call {
     /// Computes the result of the call.
     pub(crate) fn evaluate(
@@ -97,14 +113,21 @@ impl Call {
             Kernel::Integer(run) => self.collect::<_, Int32Array>(nulls, run, |_| 0)?,
             Kernel::BigInt(run) => self.collect::<_, Int64Array>(nulls, run, |_| 0)?,
             Kernel::Bytes(run) => self.collect::<_, BinaryArray>(nulls, run, Vec::len)?,
-            Kernel::Text(run) | Kernel::Json(run) | Kernel::JsonText(run) => {
+            Kernel::Text(run)
+            | Kernel::Json(run)
+            | Kernel::Jsonb(run)
+            | Kernel::JsonbColumn(run)
+            | Kernel::JsonText(run) => {
                 let mut texts = StringBuilder::with_capacity(self.row_count, 0);
                 for text in self.outcomes(nulls, run, |text| text.len()) {
                     texts.append_option(text?);
                 }
                 Arc::new(texts.finish())
             }
-            Kernel::Texts(run) | Kernel::Jsons(run) => {
+            Kernel::Texts(run)
+            | Kernel::Jsons(run)
+            | Kernel::JsonArray(run)
+            | Kernel::JsonbArray(run) => {
                 let mut lists = ListBuilder::new(StringBuilder::new());
                 if matches!(kernel, Kernel::Jsons(_)) {
                     lists = lists.with_field(json_item());

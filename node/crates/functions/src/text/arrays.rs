@@ -4,8 +4,9 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
+use alluvium_views::dataflow::canonical;
 use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, DynComparator, ListArray, make_comparator,
+    Array, ArrayRef, AsArray, BooleanArray, DynComparator, Int64Array, ListArray, make_comparator,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{SortOptions, interleave};
@@ -57,6 +58,12 @@ pub const DIMENSIONS: Definition = Definition::new(
     &[Kind::Array],
     Kernel::Integer(|row| Ok(i32::try_from(lengths(row).len()).ok().filter(|count| 0 < *count))),
 );
+/// Returns the position of the first longest run of equal elements.
+pub const LONGEST_RUN: Definition = Definition::new(
+    Declaration::internal("longest_run_position"),
+    &[Kind::Array],
+    Kernel::Columns(|_| DataType::Int64, longest_run),
+);
 
 /// The functions of this module.
 pub(crate) const FUNCTIONS: &[Definition] = &[
@@ -66,6 +73,7 @@ pub(crate) const FUNCTIONS: &[Definition] = &[
     COMPACTED,
     BOUNDS,
     DIMENSIONS,
+    LONGEST_RUN,
     Definition::new(
         Declaration::public(
             Subject::ARRAYS,
@@ -113,6 +121,18 @@ fn search(call: &Call, find: Find) -> Result<ArrayRef> {
         })
     });
     Ok(Arc::new(found.collect::<BooleanArray>()))
+}
+
+fn longest_run(call: &Call) -> Result<ArrayRef> {
+    let elements = canonical(all_elements(call.column(0)));
+    let compare = comparator(&elements, &elements)?;
+    let positions = call.rows().map(|row| {
+        let indexes = Vec::from_iter(row.elements(0)?.1);
+        let runs = indexes.chunk_by(|left, right| compare(*left, *right).is_eq());
+        let longest = runs.rev().max_by_key(|run| run.len())?;
+        i64::try_from(longest[0] - indexes[0] + 1).ok()
+    });
+    Ok(Arc::new(positions.collect::<Int64Array>()))
 }
 
 fn substitute(call: &Call) -> Result<ArrayRef> {

@@ -1,6 +1,7 @@
 //! PostgreSQL's functions on text, arrays and JSON.
 
 pub mod arrays;
+pub mod float_arrays;
 pub mod format;
 pub mod json;
 pub mod output;
@@ -15,6 +16,7 @@ use crate::scalar::definition::Definition;
 
 const TABLES: &[&[Definition]] = &[
     arrays::FUNCTIONS,
+    &[float_arrays::UNSIGNED_ZEROS],
     format::FUNCTIONS,
     json::build::FUNCTIONS,
     json::document::FUNCTIONS,

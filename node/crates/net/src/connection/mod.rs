@@ -76,6 +76,14 @@ impl Conn {
         Conn { cork: Some(Cork::default()), ..self }
     }
 
+    /// Registers a plaintext socket with the caller's runtime, so that input wakes no other.
+    pub fn on_current_runtime(mut self) -> io::Result<Conn> {
+        if let Io::Plain(stream) = self.io {
+            self.io = Io::Plain(TcpStream::from_std(stream.into_std()?)?);
+        }
+        Ok(self)
+    }
+
     /// Returns the remote end.
     pub fn caller(&self) -> &ConnectionInfo {
         &self.caller

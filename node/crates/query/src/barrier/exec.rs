@@ -24,6 +24,7 @@ use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, Pla
 use datafusion::physical_planner::{DefaultPhysicalPlanner, ExtensionPlanner, PhysicalPlanner};
 
 use super::{Barrier, input_of, leakproof};
+use crate::optimizer::{date_filters, join_keys};
 
 type Plan = Arc<dyn ExecutionPlan>;
 
@@ -62,7 +63,8 @@ impl QueryPlanner for BarrierPlanner {
         let is_needed = has_barrier && leakproof::any_leaks(plan)?;
         let barriers = if is_needed { Barriers::Kept } else { Barriers::Omitted };
         let planner = DefaultPhysicalPlanner::with_extension_planners(vec![Arc::new(barriers)]);
-        planner.create_physical_plan(plan, session).await
+        let plan = join_keys::name_hidden_calls(date_filters::rewrite(plan)?)?;
+        planner.create_physical_plan(&plan, session).await
     }
 }
 

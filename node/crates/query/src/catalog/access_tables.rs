@@ -16,7 +16,7 @@ use crate::rights::Rights;
 
 /// Returns true if the caller may see a role and its grants. Operators see all roles; other callers
 /// see the roles that they hold.
-fn shows(rights: &Rights, role: &str) -> bool {
+pub(crate) fn shows(rights: &Rights, role: &str) -> bool {
     rights.on_cluster(Privilege::Operate).is_ok() || rights.has_role(role)
 }
 
@@ -63,17 +63,26 @@ pub(crate) fn grants(
     for ((role, object), privileges) in rights.access().grants() {
         let (kind, name) = match object {
             Object::Cluster => ("cluster", String::new()),
+            Object::Consumer(name) => ("consumer", name.clone()),
             Object::Schema(name) => ("schema", name.clone()),
             Object::Table(name) if DroppedStream::is_key(name) => continue,
             Object::Table(key) => match key.split_once(' ') {
                 Some(("server", name)) => ("server", name.into()),
                 Some(("wrapper", name)) => ("wrapper", name.into()),
+                Some(("function", name)) => ("function", name.into()),
                 Some(_) | None => (kind_of(key), key.clone()),
             },
         };
         for privilege in privileges {
-            let is_usage = *privilege == Privilege::Select && matches!(kind, "server" | "wrapper");
-            let privilege = if is_usage { "USAGE".into() } else { privilege.to_string() };
+            let is_usage = *privilege == Privilege::Select && matches!(kind, "server" | "wrapper")
+                || *privilege != Privilege::Select && kind == "consumer";
+            let privilege = if is_usage {
+                "USAGE".into()
+            } else if kind == "function" {
+                "EXECUTE".into()
+            } else {
+                privilege.to_string()
+            };
             rows.push((role.clone(), privilege, kind, name.clone()));
         }
     }

@@ -1,6 +1,7 @@
 //! The table `system.consumers`.
 
 use alluvium_core::meta::access::Privilege;
+use alluvium_core::meta::access::consumers::ConsumerRights;
 use alluvium_sql::error::SqlError;
 use arrow::array::RecordBatch;
 
@@ -8,10 +9,14 @@ use super::system::{Rows, big, maybe_big, maybe_text, small, text, time};
 use crate::host::ConsumerRow;
 use crate::rights::Rights;
 
-/// Lists the caller's own consumers, or all for a caller with `OPERATE`.
+/// Lists the caller's own and granted consumers, or all for a caller with `OPERATE`.
 pub(super) fn table(mut rows: Vec<ConsumerRow>, rights: &Rights) -> Result<RecordBatch, SqlError> {
     if rights.on_cluster(Privilege::Operate).is_err() {
-        rows.retain(|row| row.owner == rights.caller().owner() && rights.sees(&row.stream));
+        let consumers = ConsumerRights::new(rights.access(), rights.caller());
+        rows.retain(|row| {
+            let key = [row.owner.clone().unwrap_or_default(), row.name.clone()];
+            consumers.sees(&key) && rights.sees(&row.stream)
+        });
     }
     let held = || rows.iter().map(|row| Some((row.next, row.held.clone()?)));
     let lags = held().map(|it| it.map(|(next, held)| held.end.since(next.max(held.start))));

@@ -38,6 +38,7 @@ pub(super) fn table(
     let rows = Rows::default().add("name", text(objects.iter().map(|it| it.name.clone())));
     let rows = match kind {
         ForeignKind::Secret => rows,
+        ForeignKind::Function => rows.add("definition", column(statements)),
         ForeignKind::Server => rows.add("wrapper", column(wrapper)).add("options", column(options)),
         ForeignKind::Table | ForeignKind::Source | ForeignKind::Sink => rows
             .add("server", column(|it| remote(it)?.server().map(str::to_owned)))
@@ -47,7 +48,9 @@ pub(super) fn table(
     let statuses = || objects.iter().map(|it| &it.status);
 
     let rows = match kind {
-        ForeignKind::Secret | ForeignKind::Server | ForeignKind::Table => rows,
+        ForeignKind::Secret | ForeignKind::Server | ForeignKind::Table | ForeignKind::Function => {
+            rows
+        }
         ForeignKind::Source | ForeignKind::Sink => rows
             .add("local", column(|it| Some(it.link()?.local.clone())))
             .add("state", text(objects.iter().map(|it| it.state().into())))
@@ -92,6 +95,11 @@ pub(super) fn source_tables(
         .build()
 }
 
+fn statements(definition: &Definition) -> Option<String> {
+    let Definition::Function(statements) = definition else { return None };
+    Some(statements.join(";\n"))
+}
+
 fn wrapper(definition: &Definition) -> Option<String> {
     let Definition::Server(server) = definition else { return None };
     Some(server.wrapper.name().into())
@@ -117,10 +125,10 @@ fn shown_remote(object: &ForeignObject, rights: &Rights) -> Option<String> {
 }
 
 /// Writes the options as a statement would.
-fn options(definition: &Definition) -> Option<String> {
+pub(crate) fn options(definition: &Definition) -> Option<String> {
     let none = Options::new();
     let (plain, secrets) = match definition {
-        Definition::Secret(_) => return None,
+        Definition::Secret(_) | Definition::Function(_) => return None,
         Definition::Server(server) => (&server.options, &server.secrets),
         Definition::Table(table) => (&table.options, &none),
         Definition::Source(link) | Definition::Sink(link) => (&link.options, &none),
@@ -133,6 +141,6 @@ fn options(definition: &Definition) -> Option<String> {
 }
 
 /// Removes the query string of a web address, which may hold a signature.
-fn without_query(url: &str) -> String {
+pub(crate) fn without_query(url: &str) -> String {
     url.split_once('?').filter(|_| url.starts_with("http")).map_or(url, |(start, _)| start).into()
 }

@@ -7,7 +7,7 @@
 pub(crate) mod access_tables;
 mod consumer_table;
 pub(crate) mod describe;
-mod foreign_tables;
+pub(crate) mod foreign_tables;
 pub mod pg_catalog;
 pub(crate) mod search_path;
 pub(crate) mod system;
@@ -25,9 +25,7 @@ use datafusion::catalog::information_schema::InformationSchemaProvider;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, SchemaProvider, TableProvider};
 use datafusion::error::{DataFusionError, Result};
 
-/// The only `information_schema` table that this crate overrides. It is registered under this name
-/// among the `pg_catalog` tables.
-pub(crate) const COLUMNS: &str = "columns";
+use self::pg_catalog::INFORMATION_TABLES;
 
 /// Tables by name.
 pub(crate) type Tables = BTreeMap<String, Arc<dyn TableProvider>>;
@@ -84,8 +82,8 @@ impl CatalogProvider for Catalog {
     }
 }
 
-/// DataFusion's `information_schema`, except for [`COLUMNS`], in which DataFusion would report
-/// Arrow type names.
+/// DataFusion's `information_schema`, with the [`INFORMATION_TABLES`]. Those are registered among
+/// the tables of `pg_catalog`.
 #[derive(Debug)]
 struct Information {
     engine: InformationSchemaProvider,
@@ -99,7 +97,11 @@ impl SchemaProvider for Information {
     }
 
     async fn table(&self, name: &str) -> Result<Option<Arc<dyn TableProvider>>, DataFusionError> {
-        if name == COLUMNS { self.ours.table(name).await } else { self.engine.table(name).await }
+        if INFORMATION_TABLES.contains(&name) {
+            self.ours.table(name).await
+        } else {
+            self.engine.table(name).await
+        }
     }
 
     fn table_exist(&self, name: &str) -> bool {

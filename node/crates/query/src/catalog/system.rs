@@ -29,7 +29,7 @@ use crate::integers::{to_i32, to_i64};
 use crate::rights::Rights;
 
 /// The tables of schema `system`. A table's position determines its oid, so new ones go last.
-pub(crate) const TABLES: [&str; 21] = [
+pub(crate) const TABLES: [&str; 22] = [
     "grants",
     "moves",
     "nodes",
@@ -51,6 +51,7 @@ pub(crate) const TABLES: [&str; 21] = [
     "consumers",
     "transactions",
     "source_tables",
+    "functions",
 ];
 
 /// Reads a table of schema `system`. Tables about streams and views are filtered to those that the
@@ -330,7 +331,7 @@ fn segments(rows: &[SegmentRow]) -> Result<RecordBatch, SqlError> {
         .add("segment_id", big(rows.iter().map(|row| signed(row.segment))))
         .add("first_offset", big(rows.iter().map(|row| to_i64(row.first))))
         .add("end_offset", big(rows.iter().map(|row| to_i64(row.end))))
-        .add("events", big(rows.iter().map(|row| signed(row.end.since(row.first)))))
+        .add("events", big(rows.iter().map(|row| signed(row.event_count))))
         .add("file_bytes", big(rows.iter().map(|row| signed(row.file_bytes))))
         .add("level", big(rows.iter().map(|row| i64::from(row.level))))
         .add("event_time_min", time(rows.iter().map(|row| row.event_time_min)))

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use alluvium_core::meta::PUBLIC;
+use alluvium_core::meta::sessions::OWN_SCHEMA;
 use alluvium_core::meta::split_table_name;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::names::{folded, folded_parts};
@@ -48,7 +49,9 @@ pub(crate) fn qualify(tree: &mut impl Edit, path: &SearchPath) -> Result<(), Sql
     let find = |name: &ObjectName| path.find(&written_name(&folded_parts(name))?);
     let namesakes = namesakes(tree, &find)?;
     for_each_table(tree, &mut |mut used| {
-        if 1 < used.name.0.len() {
+        if 1 < used.name.0.len()
+            && folded_parts(used.name).first().is_none_or(|schema| schema != OWN_SCHEMA)
+        {
             return Ok(());
         }
         let table = find(used.name)?;

@@ -181,9 +181,13 @@ impl Context {
             let conformed = rows::conform(&columns::log_schema(schema), schema, batch);
             conformed.map(|batch| Sifted { batch, bad: Vec::new(), source: None })
         } else {
-            let computed = self.columns_in_session(stream)?;
+            let mut computed = self.columns_in_session(stream)?;
+            computed.is_stored = defaulted.is_stored;
             let intake = Intake::new(schema).computing(&computed);
-            if sets_aside { intake.keep_going() } else { intake }.batch_omitting(batch, omitted)
+            let intake = if sets_aside { intake.keep_going() } else { intake };
+            let sifted = intake.batch_omitting(batch, omitted);
+            computed.sequences.failure.lock().take().map_or(Ok(()), Err)?;
+            sifted
         };
         sifted.map_err(SqlError::from)
     }

@@ -11,6 +11,7 @@ use datafusion::execution::runtime_env::RuntimeEnv;
 use crate::computed::SessionColumns;
 use crate::context::Context;
 use crate::rights::Rights;
+use crate::sequences::SessionSequences;
 
 impl Context {
     /// Returns the caller's current privileges.
@@ -39,6 +40,23 @@ impl Context {
         stream: &Arc<Stream>,
     ) -> Result<SessionColumns, SqlError> {
         let columns = self.computed.get(&self.base, stream)?;
-        Ok(SessionColumns { columns, functions: self.session_functions() })
+        // The author of a default has had the right to draw from its sequence.
+        let rights = Rights::new(Caller::Unrestricted, self.host.access());
+        Ok(SessionColumns {
+            columns,
+            functions: self.session_functions(),
+            sequences: self.sequences_with(rights),
+            stream: Arc::clone(stream),
+            is_stored: false,
+        })
+    }
+
+    /// Returns the sequences as the caller may use them.
+    pub(crate) fn sequences(&self) -> Arc<SessionSequences> {
+        self.sequences_with(self.rights())
+    }
+
+    fn sequences_with(&self, rights: Rights) -> Arc<SessionSequences> {
+        Arc::new(SessionSequences::new(Arc::clone(&self.host), rights, Arc::clone(&self.settings)))
     }
 }

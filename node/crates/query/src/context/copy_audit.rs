@@ -1,8 +1,10 @@
 //! Compares a copy of a dataflow with a second copy that is built from the streams.
 
+use std::iter::repeat_n;
 use std::sync::Arc;
 
 use alluvium_core::ids::PartitionNumber;
+use alluvium_core::meta::holds::History;
 use alluvium_core::view::View;
 use alluvium_dataflow::copies::blocking;
 use alluvium_dataflow::maintainer::{Maintainer, changed};
@@ -11,7 +13,9 @@ use alluvium_dataflow::ranges::{Pins, has_events_from};
 use alluvium_dataflow::rows::{Batches, begin_all};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::tag::CommandTag;
+use alluvium_views::dataflow::Progress;
 use alluvium_views::fold::group_hash;
+use arrow::array::RecordBatch;
 use arrow::row::{RowConverter, SortField};
 use futures::TryStreamExt;
 
@@ -36,6 +40,10 @@ impl Context {
         let history = self.host.view_holds().and_then(|holds| holds.history(view.id).cloned());
         let has_events = |pins: &Pins| {
             history.as_ref().is_none_or(|it| has_events_from(&plan.scanned(pins), &it.origins))
+                && !plan
+                    .scanned(pins)
+                    .keys()
+                    .any(|stream| self.is_compacted_since(*stream, view.id))
         };
         let is_built_together = plan.is_layered() && has_events(&pins);
         if is_built_together {
@@ -65,32 +73,8 @@ impl Context {
             blocking(move || scratch.clear()).await??;
         }
 
-        let (verdict, detail) = match (rebuilt, progress.quarantined) {
-            (None, _) => (NOT_COMPARABLE, Some(EVENTS_ARE_GONE.to_owned())),
-            (Some(other), _) if other != stored => {
-                let Summary { rows, digest } = other;
-                (DIFFERS, Some(format!("rebuilt, it has {rows} rows and the digest {digest:032x}")))
-            }
-            (Some(_), 0) => ("equal", None),
-            (Some(_), count) => {
-                (EQUAL_EXCEPT_QUARANTINED, Some(format!("{count} rows were left out")))
-            }
-        };
-        let origins = history.iter().flat_map(|history| history.origins.values());
-        let omitted: i64 = origins.flat_map(|it| it.0.values()).map(|it| it.0 as i64).sum();
-        let events = progress.frontiers.values().flat_map(|it| it.0.values()).map(|it| it.0 as i64);
-        let rows = Rows::default()
-            .add("partition", partition([PartitionNumber(plan.shard)].into_iter()))
-            .add("from_offset", big([omitted].into_iter()))
-            .add("to_offset", big([events.sum()].into_iter()))
-            .add("groups", big([stored.rows].into_iter()))
-            .add("digest", text([format!("{:032x}", stored.digest)].into_iter()))
-            .add("verdict", text([verdict.to_owned()].into_iter()))
-            .add("differing", big([i64::from(verdict == DIFFERS)].into_iter()))
-            .add("first", maybe_text([None].into_iter()))
-            .add("last", maybe_text([None].into_iter()))
-            .add("detail", maybe_text([detail].into_iter()));
-        let mut result = QueryResult::of(rows.build()?, CommandTag::AuditView);
+        let rows = audit_rows(&[(plan.shard, stored)], rebuilt, &progress, history.as_deref())?;
+        let mut result = QueryResult::of(rows, CommandTag::AuditView);
         let named = pins.values().map(|(it, pins)| {
             (it.definition.name.clone(), alluvium_dataflow::maintainer::ends(pins))
         });
@@ -98,6 +82,41 @@ impl Context {
         result.notices.extend(quarantined_rows_notice(&view.definition.name, progress.quarantined));
         Ok(result)
     }
+}
+
+/// Returns a row for each of some shards, with the verdict on them together.
+pub(super) fn audit_rows(
+    shards: &[(u32, Summary)],
+    rebuilt: Option<Summary>,
+    progress: &Progress,
+    history: Option<&History>,
+) -> Result<RecordBatch, SqlError> {
+    let stored = Summary::of_all(shards);
+    let (verdict, detail) = match (rebuilt, progress.quarantined) {
+        (None, _) => (NOT_COMPARABLE, Some(EVENTS_ARE_GONE.to_owned())),
+        (Some(other), _) if other != stored => {
+            let Summary { rows, digest } = other;
+            (DIFFERS, Some(format!("rebuilt, it has {rows} rows and the digest {digest:032x}")))
+        }
+        (Some(_), 0) => ("equal", None),
+        (Some(_), count) => (EQUAL_EXCEPT_QUARANTINED, Some(format!("{count} rows were left out"))),
+    };
+    let origins = history.iter().flat_map(|history| history.origins.values());
+    let omitted: i64 = origins.flat_map(|it| it.0.values()).map(|it| it.0 as i64).sum();
+    let events = progress.frontiers.values().flat_map(|it| it.0.values()).map(|it| it.0 as i64);
+    let count = shards.len();
+    Rows::default()
+        .add("partition", partition(shards.iter().map(|(shard, _)| PartitionNumber(*shard))))
+        .add("from_offset", big(repeat_n(omitted, count)))
+        .add("to_offset", big(repeat_n(events.sum(), count)))
+        .add("groups", big(shards.iter().map(|(_, own)| own.rows)))
+        .add("digest", text(shards.iter().map(|(_, own)| format!("{:032x}", own.digest))))
+        .add("verdict", text(repeat_n(verdict.to_owned(), count)))
+        .add("differing", big(repeat_n(i64::from(verdict == DIFFERS), count)))
+        .add("first", maybe_text(repeat_n(None, count)))
+        .add("last", maybe_text(repeat_n(None, count)))
+        .add("detail", maybe_text(repeat_n(detail, count)))
+        .build()
 }
 
 pub(crate) const DIFFERS: &str = "differs";
@@ -111,12 +130,20 @@ pub(crate) const EQUAL_EXCEPT_QUARANTINED: &str = "equal except quarantined";
 
 /// The rows of a result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Summary {
+pub(super) struct Summary {
     rows: i64,
     digest: u128,
 }
 
-async fn summarize(mut batches: Batches) -> Result<Summary, SqlError> {
+impl Summary {
+    pub fn of_all(shards: &[(u32, Summary)]) -> Summary {
+        let rows = shards.iter().map(|(_, shard)| shard.rows).sum();
+        let digest = shards.iter().map(|(_, shard)| shard.digest).fold(0, u128::wrapping_add);
+        Summary { rows, digest }
+    }
+}
+
+pub(super) async fn summarize(mut batches: Batches) -> Result<Summary, SqlError> {
     let mut summary = Summary::default();
     while let Some(batch) = batches.try_next().await? {
         let fields = batch.columns().iter().map(|it| SortField::new(it.data_type().clone()));

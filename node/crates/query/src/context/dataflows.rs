@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use alluvium_base::crypto::sha256;
 use alluvium_core::change_log::Deletions;
-use alluvium_core::ids::{NodeId, Offset, PartitionNumber, ViewId};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::holds::{Holds, Positions};
-use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::meta::rounds::{RoundChange, Runs};
+use alluvium_core::stream::{Frontier, Stream, StreamCatalog};
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog};
 use alluvium_dataflow::copies::Dataflows;
@@ -26,8 +27,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use tokio::sync::watch;
 
 use super::Context;
+use super::shard_audit::SecondCopy;
 use crate::views::CompiledView;
 use crate::views::dataflow::read::log::Log;
 use crate::views::dataflow::read::table::RowsTable;
@@ -70,6 +73,9 @@ impl Maintain for Context {
             let progress = self.maintainer().stored_progress(view, &plan).await?;
             // The catalog forgets an erasure once every holder has reported its copy.
             let progress = progress.filter(|it| self.maintainer().has_erased(view, shard, it));
+            let run = self.host.runs().borrow().of(view.id).map(|run| run.id);
+            let progress =
+                progress.filter(|it| it.round.as_ref().map(|position| position.run) == run);
             let progress = progress.unwrap_or_default();
             Ok((plan.scanned(&progress.frontiers), progress.variant))
         }
@@ -81,6 +87,10 @@ impl Maintain for Context {
 impl DataflowHost for Context {
     fn copies(&self) -> Result<Arc<Dataflows>, SqlError> {
         self.dataflows()
+    }
+
+    fn shared(&self) -> Arc<dyn ShardHost> {
+        Arc::new(self.clone())
     }
 
     fn cluster_version(&self) -> u32 {
@@ -101,6 +111,14 @@ impl DataflowHost for Context {
 
     fn hash_key(&self) -> HashKey {
         sha256
+    }
+
+    fn slice_count(&self, table: StreamId) -> Option<u32> {
+        self.host.slice_count(table)
+    }
+
+    fn holds_table(&self, table: &Stream) -> bool {
+        self.slice_count(table.id).is_none() || self.holds_whole(&View::of_table(table))
     }
 
     fn live_peers(&self) -> Vec<NodeId> {
@@ -138,7 +156,8 @@ impl DataflowHost for Context {
         pins: &[PartitionPin],
         columns: &[usize],
     ) -> Result<Batches, SqlError> {
-        let batches = self.log().read(stream, pins, columns).await?;
+        let snapshot = self.compacted_snapshot(stream, pins).await?;
+        let batches = self.log().read_snapshot(stream, snapshot, columns).await?;
         Ok(batches.map_err(SqlError::from).boxed())
     }
 
@@ -156,6 +175,9 @@ impl DataflowHost for Context {
         view: &View,
         plan: &Arc<DataflowPlan>,
     ) -> Result<Vec<RecordBatch>, SqlError> {
+        if plan.has_stages() {
+            return Ok(vec![Box::pin(self.audit_stages(view, plan, SecondCopy::Built)).await?]);
+        }
         self.audit_copy(view, plan).await?.collect().await
     }
 }
@@ -164,6 +186,22 @@ impl DataflowHost for Context {
 impl ShardHost for Context {
     fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>> {
         self.host.shard_holders(view, shard)
+    }
+
+    fn runs(&self) -> watch::Receiver<Arc<Runs>> {
+        self.host.runs()
+    }
+
+    async fn change_rounds(&self, change: RoundChange) -> Result<(), SqlError> {
+        Ok(self.host.change_rounds(change).await?)
+    }
+
+    async fn pin_at(
+        &self,
+        stream: &Arc<Stream>,
+        frontier: &Frontier,
+    ) -> Result<Vec<PartitionPin>, SqlError> {
+        Ok(self.host.pin(stream, &Freshness::AsOf(vec![(stream.id, frontier.clone())])).await?)
     }
 }
 
@@ -182,6 +220,9 @@ impl Context {
         plan: &DataflowPlan,
         freshness: &Freshness,
     ) -> Result<Pins, SqlError> {
+        if let Some(slice) = plan.slice() {
+            return self.pin_slices(&plan.streams[0], &[slice], freshness).await;
+        }
         let pins = self.host.pin_together(&plan.streams, freshness).await?;
         let pinned = plan.streams.iter().zip(pins);
         Ok(pinned.map(|(stream, pins)| (stream.id, (Arc::clone(stream), pins))).collect())
@@ -204,7 +245,14 @@ impl Context {
 
     pub(crate) fn table_plan(&self, table: &Arc<Stream>) -> Result<Arc<DataflowPlan>, SqlError> {
         let dataflows = self.host.dataflows();
-        self.table_plans.get(&self.base, &self.host.catalog(), dataflows.as_deref(), table)
+        let is_divided = Some(1) < self.host.slice_count(table.id);
+        self.table_plans.get(
+            &self.base,
+            &self.host.catalog(),
+            dataflows.as_deref(),
+            table,
+            is_divided,
+        )
     }
 
     /// Returns the deletions that have reached a dataflow.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use alluvium_core::ids::{PartitionNumber, ViewId};
 use alluvium_core::stream::Stream;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::{PlanTree, Tree};
@@ -12,10 +13,13 @@ use datafusion::error::Result;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
+use super::Planning;
 use super::{Context, Pinned};
+use crate::distributed::routing::source_of_rows;
 use crate::distributed::routing::{Choice, Coordinator, Readers};
 use crate::host::PartitionPin;
 use crate::scan::table::StreamTable;
+use crate::views::dataflow::read::table::RowsTable;
 
 /// The estimated rows up to which the smaller input of a join is copied to every node. Above it,
 /// each node holds its share of the hash table.
@@ -27,7 +31,7 @@ impl Context {
     pub(crate) async fn distributed(
         &self,
         pinned: &Pinned,
-        state: &SessionState,
+        planning: &Planning,
         plan: &LogicalPlan,
     ) -> Result<Option<SessionState>, SqlError> {
         let choice = if self.settings.spread { Choice::LeastLoaded } else { Choice::Nearest };
@@ -45,18 +49,39 @@ impl Context {
         if has_overlay || !pinned.past.is_empty() || !is_worthwhile(&streams) {
             return Ok(None);
         }
+        let Planning { state, dataflows, .. } = planning;
         let scanned = distributable_scans(plan)?;
+        let mut holders = Vec::new();
+        let mut divided = Vec::from_iter(dataflows.iter().filter(|rows| {
+            let is_placed = rows.plan.is_table || rows.plan.shards().is_some();
+            let sources = rows
+                .plan
+                .streams
+                .iter()
+                .filter_map(|source| pinned.pins.iter().find(|it| it.0.id == source.id));
+            is_placed
+                && scanned.contains(&rows.view.definition.name)
+                && !self.holds_whole(&rows.view)
+                && is_worthwhile(&Vec::from_iter(sources))
+        }));
+        if !divided.is_empty() {
+            let wide = wide_scans(&state.optimize(plan)?)?;
+            divided.retain(|rows| wide.contains(&rows.view.id));
+            holders.extend(divided.into_iter().flat_map(|rows| self.holders(rows, choice)));
+        }
         streams.retain(|(stream, pins)| {
             // Events that were fetched from a node of another version exist only in their pins.
             let is_reached =
                 |pin: &PartitionPin| pin.remote.is_some() || self.host.holds(stream, pin.partition);
-            scanned.contains(&stream.definition.name) && pins.iter().all(is_reached)
+            !stream.definition.schema.is_table()
+                && scanned.contains(&stream.definition.name)
+                && pins.iter().all(is_reached)
         });
-        if !is_worthwhile(&streams) {
+        if holders.is_empty() && !is_worthwhile(&streams) {
             return Ok(None);
         }
         let readers = streams.iter().flat_map(|(stream, pins)| self.readers(stream, pins));
-        let readers = readers.collect();
+        let readers = readers.chain(holders).collect();
         let coordinator = Coordinator {
             node: Arc::new(self.clone()),
             tasks: Arc::clone(&self.tasks),
@@ -78,6 +103,24 @@ impl Context {
         Ok(Some(state))
     }
 
+    /// Returns the nodes that could read each slice or shard, in the order in which they are asked
+    /// for its snapshot.
+    fn holders(&self, rows: &RowsTable, choice: Choice) -> Vec<Readers> {
+        let me = self.host.workers().me();
+        let count = if choice == Choice::Nearest { usize::MAX } else { 1 };
+        let each = self.shards(&rows.view, &rows.plan).numbers().map(|shard| {
+            let holders = self.host.shard_holders(&rows.view, shard).into_iter().take(count);
+            let nodes = holders.map(|node| node.unwrap_or(me)).collect();
+            Readers {
+                stream: source_of_rows(rows.view.id),
+                partition: PartitionNumber(shard),
+                events: 0,
+                nodes,
+            }
+        });
+        each.collect()
+    }
+
     pub(crate) fn readers(&self, stream: &Stream, pins: &[PartitionPin]) -> Vec<Readers> {
         let me = self.host.workers().me();
         let readers = pins.iter().map(|pin| {
@@ -90,7 +133,24 @@ impl Context {
     }
 }
 
-/// Returns the names of the streams that a plan scans, or none if the plan must not be distributed.
+/// Returns the tables and dataflows of which an optimized plan may read many rows.
+fn wide_scans(plan: &LogicalPlan) -> Result<BTreeSet<ViewId>> {
+    let mut wide = BTreeSet::new();
+    plan.visit_all(|node| {
+        if let LogicalPlan::TableScan(scan) = node
+            && let Ok(provider) = source_as_provider(&scan.source)
+            && let Some(rows) = provider.downcast_ref::<RowsTable>()
+            && scan.fetch.is_none()
+            && rows.keys_in(&scan.filters).is_none()
+        {
+            wide.insert(rows.view.id);
+        }
+        Ok(TreeNodeRecursion::Continue)
+    })?;
+    Ok(wide)
+}
+
+/// Returns the names of all that a plan scans, or none if the plan must not be distributed.
 fn distributable_scans(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
     let mut scanned = BTreeSet::new();
     plan.visit_all(|node| {
@@ -101,9 +161,11 @@ fn distributable_scans(plan: &LogicalPlan) -> Result<BTreeSet<String>> {
         }
         if let LogicalPlan::TableScan(scan) = node
             && let Ok(provider) = source_as_provider(&scan.source)
-            && let Some(table) = provider.downcast_ref::<StreamTable>()
         {
-            scanned.insert(table.name().to_owned());
+            scanned.extend(provider.downcast_ref::<StreamTable>().map(|it| it.name().to_owned()));
+            scanned.extend(
+                provider.downcast_ref::<RowsTable>().map(|it| it.view.definition.name.clone()),
+            );
         }
         Ok(TreeNodeRecursion::Continue)
     })?;

@@ -26,7 +26,7 @@ use crate::host::HostError;
 use crate::output;
 
 impl Context {
-    /// Returns the foreign tables and the files that a statement reads, by their catalog names.
+    /// Returns the foreign tables, files and sequences that a statement reads, by catalog name.
     pub(crate) async fn foreign_tables(
         &self,
         references: &[TableReference],
@@ -41,6 +41,11 @@ impl Context {
             {
                 self.check_read(&name)?;
                 tables.insert(name, foreign::provider(&self.host, table)?);
+            } else if let Some(name) = table_of(reference)
+                && self.host.sequences().named(&name).is_some()
+            {
+                let row = Box::pin(self.sequences().row(&name)).await?;
+                tables.insert(name, super::in_memory(row)?);
             }
         }
         Ok(tables)

@@ -15,6 +15,7 @@ use alluvium_dataflow::request::{Frontiers, merge};
 use alluvium_dataflow::shards::{Leases, Shards};
 use alluvium_dataflow::snapshot::{Bookmark, Snapshot};
 use alluvium_dataflow::snapshot_request::Need;
+use alluvium_dataflow::staged::RoundMark;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
 
@@ -41,6 +42,7 @@ pub(crate) enum Reached {
 pub(super) enum Marked {
     Here(Bookmark),
     Elsewhere(RemoteRows),
+    Staged(RoundMark),
     /// Shards before cluster version 11.
     Stopped(Leases),
 }
@@ -65,6 +67,7 @@ impl Marked {
                 let progress = bookmarks.progress();
                 (progress.frontiers, progress.time)
             }
+            Marked::Staged(mark) => (mark.floor.clone(), None),
             Marked::Stopped(leases) => {
                 let mut floor = Frontiers::new();
                 leases.progress.iter().for_each(|shard| merge(&mut floor, &shard.frontiers));
@@ -97,6 +100,16 @@ impl Context {
 
     /// Advances some copy of each shard over `pins`. A long backfill runs here.
     pub(crate) async fn reach(&self, rows: &RowsTable, pins: &Pins) -> Result<Reached, SqlError> {
+        self.reach_keys(rows, pins, rows.key_hashes.get().map_or(&[], Vec::as_slice)).await
+    }
+
+    /// Like [`Context::reach`], for the slices of a table that have the keys with these hashes.
+    pub(super) async fn reach_keys(
+        &self,
+        rows: &RowsTable,
+        pins: &Pins,
+        hashes: &[u64],
+    ) -> Result<Reached, SqlError> {
         if let Some(need) = self.need_elsewhere(rows, pins)? {
             let floor = frontiers(&rows.plan, pins);
             let shards = self.shards(&rows.view, &rows.plan);
@@ -104,7 +117,12 @@ impl Context {
                 Box::pin(shards.reach(&floor)).await?;
                 return Ok(Reached::Unread(shards));
             }
-            if let Some(found) = Box::pin(shards.read(&floor, need)).await? {
+            let found = if rows.plan.is_table {
+                Box::pin(shards.read_slices(&floor, need, hashes)).await?
+            } else {
+                Box::pin(shards.read(&floor, need)).await?
+            };
+            if let Some(found) = found {
                 return Ok(Reached::Elsewhere(found));
             }
         }
@@ -165,6 +183,9 @@ impl Context {
                 .await
                 .map(Marked::Here);
         };
+        if rows.plan.has_stages() {
+            return Box::pin(shards.mark_round(has_precedence)).await.map(Marked::Staged);
+        }
         if self.has_snapshots() {
             return Box::pin(shards.bookmark(has_precedence)).await.map(Marked::Elsewhere);
         }
@@ -190,6 +211,10 @@ impl Context {
             }
             Marked::Elsewhere(bookmarks) => {
                 let found = bookmarks.read_at(&frontiers(plan, pins), time).await?;
+                found.map(|found| Reading::remote(plan, found))
+            }
+            Marked::Staged(mark) => {
+                let found = Box::pin(mark.read_at(&frontiers(plan, pins))).await?;
                 found.map(|found| Reading::remote(plan, found))
             }
             Marked::Stopped(leases) => {

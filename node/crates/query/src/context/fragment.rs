@@ -3,9 +3,12 @@
 
 use std::sync::Arc;
 
+use alluvium_core::ids::NodeId;
 use alluvium_core::stream::Stream;
+use alluvium_dataflow::request::ShardRequest;
 use alluvium_sql::error::SqlError;
 use async_trait::async_trait;
+use bytes::Bytes;
 use datafusion::execution::{SessionState, TaskContext};
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use datafusion::physical_planner::DefaultPhysicalPlanner;
@@ -37,6 +40,10 @@ impl ServeFragments for Context {
         Box::pin(async move {
             let (scan, order) = decode_fragment(fragment, self)?;
             let stream = as_scanned(&over.stream, &scan);
+            if order == Order::Sequential && stream.definition.schema.is_raw() {
+                self.host.catch_up().await?;
+                self.host.await_compaction(&stream, over.partition).await?;
+            }
             let pin = self.host.pin_range(&stream, over.partition, over.start, over.end).await?;
             let plan = self.plan_scan(&stream, &scan, &[pin], order)?;
             Ok(distributed::encoded(execute_stream(plan, Arc::new(self.context()))?))
@@ -53,6 +60,13 @@ impl ServeFragments for Context {
 impl LocalNode for Context {
     fn config(&self) -> &SessionConfig {
         self.base.config()
+    }
+
+    async fn ask_holder(&self, holder: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError> {
+        if holder != self.host.workers().me() {
+            return self.host.ask_shard(holder, request).await;
+        }
+        self.maintainer().serve(ShardRequest::decode(&request)?).await
     }
 
     fn context(&self) -> TaskContext {

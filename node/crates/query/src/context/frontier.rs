@@ -23,10 +23,11 @@ use alluvium_dataflow::shards::Shards;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::PlanTree;
 use alluvium_views::fold::Selection;
+use arrow::array::ArrayRef;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::{TableProvider, source_as_provider};
 use datafusion::logical_expr::expr_rewriter::unnormalize_cols;
-use datafusion::logical_expr::{LogicalPlan, TableScan};
+use datafusion::logical_expr::{Expr, LogicalPlan, TableScan};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::try_join_all;
 
@@ -67,6 +68,8 @@ struct Scanned<'a> {
     /// The tables and dataflows, in the order of their ids.
     dataflows: Vec<&'a RowsTable>,
     is_recursive: bool,
+    /// The filters of each scan of a table or dataflow.
+    filters: BTreeMap<ViewId, Vec<Vec<Expr>>>,
 }
 
 /// The scans of one stream and of its folds in a plan.
@@ -104,14 +107,16 @@ impl Context {
         plan: &LogicalPlan,
     ) -> Result<Physical, SqlError> {
         let Planning { state, groups, dataflows, .. } = planning;
-        let distributed = Box::pin(self.distributed(pinned, state, plan)).await?.map(Box::new);
+        let distributed = Box::pin(self.distributed(pinned, planning, plan)).await?.map(Box::new);
         let state = distributed.as_deref().unwrap_or(state);
         let (mut as_of, mut notices) = (pinned.as_of(), Vec::new());
+        let optimized = crate::optimizer::leaf_expressions::optimize(state, plan)?;
         if groups.is_empty() && dataflows.is_empty() {
-            return Ok(Physical { plan: state.create_physical_plan(plan).await?, as_of, notices });
+            let plan = state.query_planner().create_physical_plan(&optimized, state).await?;
+            return Ok(Physical { plan, as_of, notices });
         }
-        let optimized = state.optimize(plan)?;
         let scanned = scans(&optimized, planning)?;
+        self.limit_to_keys(&scanned)?;
         let mut pins: Pins = pinned.pins.iter().map(|it| (it.0.id, it.clone())).collect();
         let held = Box::pin(self.align(&pinned.freshness, &scanned, &mut pins)).await?;
         let held = Vec::from_iter(held.into_iter().map(Arc::new));
@@ -162,6 +167,17 @@ impl Context {
         let mut seen = BTreeSet::new();
         notices.retain(|notice| seen.insert(notice.clone()));
         Ok(Physical { plan, as_of, notices })
+    }
+
+    /// Lets a table of which only some keys are read leave out its other slices.
+    fn limit_to_keys(&self, scanned: &Scanned<'_>) -> Result<(), SqlError> {
+        for table in scanned.dataflows.iter().filter(|it| self.divided_into(&it.plan).is_some()) {
+            if let Some(keys) = scanned.keys_of(table) {
+                let hashes = self.slice_hashes(&table.plan, &keys)?;
+                table.key_hashes.get_or_init(|| hashes);
+            }
+        }
+        Ok(())
     }
 
     /// Moves all scans and `pins` to one cut, and returns the scanned dataflows there.
@@ -314,6 +330,12 @@ impl Context {
 }
 
 impl Scanned<'_> {
+    /// Returns the primary keys that the only scan of a table is limited to.
+    fn keys_of(&self, table: &RowsTable) -> Option<Vec<ArrayRef>> {
+        let [filters] = self.filters[&table.view.id].as_slice() else { return None };
+        table.keys_in(filters)
+    }
+
     /// Returns the streams that are pinned or have a scanned fold.
     fn sources(&self, pins: &Pins) -> Vec<Arc<Stream>> {
         let mut sources = Vec::from_iter(pins.values().map(|(stream, _)| Arc::clone(stream)));
@@ -381,6 +403,7 @@ fn scans<'a>(plan: &LogicalPlan, planning: &'a Planning) -> Result<Scanned<'a>, 
             planning.dataflows.iter().find(|it| Some(it.view.id) == dataflow)
         {
             dataflows.insert(table.view.id, table.as_ref());
+            found.filters.entry(table.view.id).or_default().push(scan.filters.clone());
         } else if let Some(table) = provider.downcast_ref::<StreamTable>() {
             found
                 .streams

@@ -8,16 +8,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
+use alluvium_core::routing::partition_of_hash;
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_dataflow::maintainer::ends;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_formats::columns::log_type;
-use alluvium_formats::rows::partitions_of;
+use alluvium_formats::rows::key_hashes;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::conform;
 use arrow::array::{Array, ArrayRef, AsArray, NullArray, RecordBatch, make_comparator};
 use arrow::compute::{SortOptions, cast, concat_batches};
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 
 use super::Context;
 use crate::events::Keys;
@@ -47,7 +49,15 @@ pub(crate) async fn read(
     }
     let table = &plan.streams[0];
     let frontier = match freshness {
-        Freshness::Linearizable => ends(&context.pin_sources(plan, freshness).await?[&table.id].1),
+        Freshness::Linearizable => {
+            // The caller reads another node's rows, and pins them itself.
+            let is_placed = context.host.slice_count(table.id).is_some();
+            if is_placed && !has_built_copy(context, plan, &keys.columns) {
+                return Ok(None);
+            }
+            let hashes = context.slice_hashes(plan, &keys.columns)?;
+            ends(&context.pin_keys(plan, &hashes, freshness).await?[&table.id].1)
+        }
         Freshness::AtLeast(floors) => match floors.as_slice() {
             [(id, floor)] if *id == table.id => floor.clone(),
             _ => return Ok(None),
@@ -72,13 +82,30 @@ pub(crate) async fn read(
     Ok(Some((rows, frontier)))
 }
 
+/// Returns true if this node has built the copy with the first of some keys.
+fn has_built_copy(context: &Context, plan: &DataflowPlan, keys: &[ArrayRef]) -> bool {
+    let table = &plan.streams[0];
+    let count = context.divided_into(plan).unwrap_or(1);
+    partition_of(table, keys).zip(context.host.dataflows()).is_some_and(|(partition, dataflows)| {
+        let slice = Slice { count, partition: PartitionNumber(partition.0 % count) };
+        dataflows.is_built(ViewId::of_table(table.id), slice.shard())
+    })
+}
+
 /// Returns the row of a key in the copy, which may lag, and the frontier that the copy had applied.
 pub(crate) fn stored_row(
     context: &Context,
     plan: &DataflowPlan,
     key: &[ArrayRef],
 ) -> Option<(RecordBatch, Frontier)> {
-    context.host.dataflows()?.existing_copy(ViewId::of_table(plan.streams[0].id))?.row(plan, key)
+    let table = &plan.streams[0];
+    let dataflows = context.host.dataflows()?;
+    let id = ViewId::of_table(table.id);
+    let Some(count) = context.divided_into(plan) else {
+        return dataflows.existing_copy(id)?.row(plan, key);
+    };
+    let slice = Slice { count, partition: PartitionNumber(partition_of(table, key)?.0 % count) };
+    dataflows.existing_shard(id, slice.shard())?.row(&*plan.slices.as_ref()?.get(slice).ok()?, key)
 }
 
 /// Returns true if `applied` lacks only a few events of `frontier`.
@@ -101,6 +128,15 @@ pub(crate) async fn row_at(
     let partition = partition_of(table, key)?;
     let end = *frontier.0.get(&partition)?;
 
+    // Around a growth, the last event of the key may be in another partition.
+    let mut unknown = frontier.0.range(PartitionNumber(table.definition.routed_partitions())..);
+    let is_unread = |(ancestor, split)| applied.0.get(&ancestor).is_some_and(|next| *next < split);
+    if unknown.any(|(_, end)| *end != Offset::ZERO)
+        || table.definition.ancestors(partition).any(is_unread)
+    {
+        return None;
+    }
+
     // The copy was read first, so the tail has all events that a concurrent step has applied.
     let applied = *applied.0.get(&partition)?;
     if SEARCHED_EVENTS_MAX < applied.0.abs_diff(end.0) {
@@ -111,15 +147,23 @@ pub(crate) async fn row_at(
     latest_row(table, key, stored, &tail, start..end)
 }
 
-fn partition_of(table: &Stream, key: &[ArrayRef]) -> Option<PartitionNumber> {
+/// Returns the partition of the first of some keys.
+fn partition_of(table: &Stream, keys: &[ArrayRef]) -> Option<PartitionNumber> {
     let definition = &table.definition;
-    let unused: ArrayRef = Arc::new(NullArray::new(1));
-    let mut columns = vec![("", unused, true); definition.partition_by.iter().max()? + 1];
-    for (column, value) in definition.partition_by.iter().zip(key) {
-        let data_type = log_type(&definition.schema.columns()[*column].column_type);
-        columns[*column].1 = cast(value, &data_type).ok()?;
+    let keys = keys.iter().zip(&definition.partition_by).map(|(values, column)| {
+        with_type(values, &log_type(&definition.schema.columns()[*column].column_type))
+    });
+    let hashes = key_hashes(&keys.collect::<Option<Vec<_>>>()?);
+    Some(partition_of_hash(*hashes.first()?, definition.routed_partitions()))
+}
+
+/// Casts values. Unlike [`cast`], it allocates nothing if they have the type already.
+pub(crate) fn with_type(values: &ArrayRef, data_type: &DataType) -> Option<ArrayRef> {
+    if values.data_type() == data_type {
+        Some(Arc::clone(values))
+    } else {
+        cast(values, data_type).ok()
     }
-    partitions_of(definition, &RecordBatch::try_from_iter_with_nullable(columns).ok()?, 0).pop()
 }
 
 /// Returns the row of a key at the end of `range`. `stored` includes the events before its start,

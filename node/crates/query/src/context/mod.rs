@@ -3,6 +3,8 @@
 pub(crate) mod appends;
 pub(crate) mod authorize;
 mod caller;
+mod catalog_objects;
+mod compacted;
 pub(crate) mod companions;
 pub(crate) mod copy_audit;
 pub(crate) mod dataflows;
@@ -12,6 +14,7 @@ pub(super) mod foreign_tables;
 mod forwarding;
 pub(crate) mod fragment;
 mod frontier;
+pub(crate) mod functions;
 pub(crate) mod insert_columns;
 mod internal_plans;
 pub(crate) mod keyed_rows;
@@ -22,14 +25,19 @@ mod names;
 pub(crate) mod partitioned;
 pub(crate) mod past;
 pub(crate) mod plan_cache;
-pub(crate) mod point_template;
+pub(crate) mod point;
 pub(crate) mod prepared_insert;
 pub(crate) mod result;
 pub(crate) mod row_policy;
+pub(crate) mod shard_audit;
 pub(crate) mod shards;
+mod side_effects;
+mod slices;
 pub(crate) mod staging;
 pub(crate) mod stored;
+mod table_feed;
 pub(crate) mod views;
+mod window_keys;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -60,8 +68,7 @@ use datafusion::sql::sqlparser::ast;
 
 use self::memory_quota::Runtimes;
 use self::plan_cache::{CacheableQuery, CachedPlan, PlanCache};
-use self::point_template::PointTemplate;
-use self::prepared_insert::InsertTemplate;
+use self::point::PointPlan;
 use self::result::StatementDescription;
 use self::row_policy::Policies;
 use crate::catalog::{Tables, system};
@@ -73,7 +80,7 @@ use crate::output;
 use crate::rights::Rights;
 use crate::scan::segments::Footers;
 use crate::scan::table::HiddenColumns;
-use crate::transaction::{Transaction, WriteProgress};
+use crate::transaction::{Savepoint, Transaction, WriteProgress};
 use crate::views::compile::ReferencedView;
 use crate::views::dataflow::read::table::RowsTable;
 use crate::views::dataflow::tables::TablePlans;
@@ -91,8 +98,10 @@ pub(crate) struct Context {
     /// The table whose rows the statement updates or deletes, if its policies for that command hide
     /// more rows than those for reading.
     pub(crate) changed: Option<(String, RowCommand)>,
-    /// The results of the statement's locking subqueries, as tables of the schema [`TARGET`].
+    /// The rows that the statement has computed beforehand, as tables of the schema [`TARGET`].
     pub(crate) subquery_results: Tables,
+    /// Set for a step of a statement, whose queries must not see the writes of the other steps.
+    pub(crate) statement_start: Option<Arc<Savepoint>>,
     /// `None` if the statement commits on its own.
     pub(crate) transaction: Option<Arc<Transaction>>,
     pub(crate) progress: Arc<WriteProgress>,
@@ -100,11 +109,10 @@ pub(crate) struct Context {
     pub(crate) compiler: ViewCompiler,
     pub(crate) computed: Arc<ComputedCache>,
     pub(crate) table_plans: Arc<TablePlans>,
+    pub(crate) table_feeds: Arc<table_feed::TableFeeds>,
     pub(crate) footers: Arc<Footers>,
     pub(crate) plans: Arc<PlanCache<CachedPlan>>,
-    /// `None` for a statement that has no template.
-    pub(crate) inserts: Arc<PlanCache<Option<InsertTemplate>>>,
-    pub(crate) points: Arc<PlanCache<Option<PointTemplate>>>,
+    pub(crate) points: Arc<PlanCache<PointPlan>>,
     pub(crate) descriptions: Arc<PlanCache<StatementDescription>>,
     pub(crate) runtimes: Arc<Runtimes>,
     pub(crate) tasks: Arc<Tasks>,
@@ -144,6 +152,13 @@ pub(crate) struct Planning {
     pub(crate) dataflows: Vec<Arc<RowsTable>>,
 }
 
+impl Planning {
+    /// Keeps sorted rows in order through a projection, which would deal them out to several cores.
+    pub(crate) fn keep_order(&mut self) {
+        self.state.config_mut().options_mut().optimizer.enable_round_robin_repartition = false;
+    }
+}
+
 impl Context {
     /// Rejects statements that exceed the length limit.
     pub(crate) fn check_length(&self, sql: &str) -> Result<(), SqlError> {
@@ -165,6 +180,7 @@ impl Context {
         query: Option<CacheableQuery>,
     ) -> Result<QueryResult, SqlError> {
         let references = self.base.resolve_table_references(&read.statement)?;
+        self.catch_up_for(&references).await;
         let pinned = self.pin(&references, freshness).await?;
         self.read_pinned(read, &pinned, &references, query).await
     }
@@ -183,9 +199,12 @@ impl Context {
         } else {
             HiddenColumns::Excluded
         };
-        let planning = self.state(pinned, hidden, references, Tables::new()).await?;
+        let mut planning = self.state(pinned, hidden, references, Tables::new()).await?;
         let plan = self.plan(&planning.state, statement).await?;
         let plan = output::unions_to_text(plan)?;
+        if side_effects::is_in(&plan)? {
+            planning.keep_order();
+        }
         let query = query.filter(|_| matches!(hidden, HiddenColumns::Excluded));
         let result = self.execute(query, pinned, &planning, &plan, tag).await?;
         if tag == CommandTag::Explain {
@@ -294,6 +313,8 @@ impl Context {
         let lists_all = references.iter().any(|name| name.schema() == Some(INFORMATION));
         if lists_all {
             self.list(pinned, HiddenColumns::Excluded, &mut public);
+            let path = self.search_path();
+            public.retain(|name, _| listing::is_listed(&path, name));
         }
         let (groups, dataflows) = self.add_referenced(pinned, hidden, &mut public)?;
         public.extend(pinned.foreign.clone());
@@ -312,7 +333,8 @@ impl Context {
                 }
             }
         }
-        let pg_catalog = self.add_pg_catalog(pinned, references, &mut public)?;
+        let sequences = self.sequences_for(references).await?;
+        let pg_catalog = self.add_pg_catalog(pinned, &sequences, references, &mut public)?;
         let mut state = self.state_over(public, system, target, pg_catalog)?;
         if pinned.pins.is_empty() && !groups.is_empty() {
             // The number of groups is roughly known, and a few groups do not need every core.
@@ -340,6 +362,8 @@ impl Context {
             alluvium_dialect::column_names::assign(&mut statement);
         }
         duplicate_columns::rename(&mut statement);
+        let with_lookups = self.with_lookups(state, &mut statement)?;
+        let state = with_lookups.as_deref().unwrap_or(state);
         let plan = alluvium_dialect::plan(state, statement).await?;
         Ok(Box::pin(padding::rewrite(plan)).await?)
     }
@@ -361,7 +385,8 @@ impl Context {
     ) -> Result<LogicalPlan, SqlError> {
         let plan = alluvium_dialect::bytea::read_literals(alluvium_dialect::resolve(state, plan)?)?;
         let plan = planned_table::inline(plan)?;
-        let plan = window_rewrite::rewrite(plan)?;
+        let plan = window_keys::rewrite(window_rewrite::rewrite(plan)?)?;
+        let plan = side_effects::rewrite(plan)?;
         let plan = scalar_subquery::rewrite(set_operations::rewrite(plan)?)?;
         // The parser's allow-list already enforces this. Check again as defense in depth.
         let read_only = SQLOptions::new()

@@ -7,15 +7,17 @@ use std::collections::BTreeSet;
 use alluvium_core::foreign::ForeignKind;
 use alluvium_core::meta::access::{Granted, Object};
 use alluvium_core::meta::split_table_name;
+use alluvium_core::schema::constraint::{ConstraintKind, Declarations};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::names::folded_parts;
 use alluvium_sql::parser::access::AccessStatement;
-use alluvium_sql::parser::alter::Alter;
+use alluvium_sql::parser::alter::{Action, Alter};
 use alluvium_sql::parser::catalog::{CatalogStatement, ObjectKind, Rename};
 use alluvium_sql::parser::foreign::{ForeignStatement, NewObject, RemoteEnd};
 use alluvium_sql::parser::index::CreateIndex;
 use alluvium_sql::parser::name::written_name;
 use alluvium_sql::parser::parameters::Placeholders;
+use alluvium_sql::parser::show_create::ShownKind;
 use alluvium_sql::parser::stream::StreamStatement;
 use alluvium_sql::parser::view::ViewStatement;
 use alluvium_sql::parser::{self, Statement};
@@ -41,6 +43,7 @@ impl Context {
             host.foreign(),
             self.rights(),
         )
+        .of_session(self.settings.session.resources().map(|session| session.id()))
     }
 
     /// Parses a statement and resolves its names.
@@ -50,8 +53,15 @@ impl Context {
         parameters: Placeholders<'_>,
     ) -> Result<Statement, SqlError> {
         let mut statement = parser::parse(sql, parameters)?;
-        resolve(&mut statement, &self.search_path())?;
+        if self.may_call_function(sql) {
+            self.expand_statement(&mut statement, sql, parameters)?;
+        }
+        self.resolve_names(&mut statement)?;
         Ok(statement)
+    }
+
+    pub(crate) fn resolve_names(&self, statement: &mut Statement) -> Result<(), SqlError> {
+        resolve(statement, &self.search_path())
     }
 }
 
@@ -65,7 +75,10 @@ fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError>
         Statement::Insert { insert, .. } => resolve_insert(insert, path),
         Statement::Change(statement) => resolve_tables(statement, path),
         Statement::Foreign(statement) => resolve_foreign(statement, path),
-        Statement::CreateStream { definition, .. } => place(&mut definition.name, path),
+        Statement::CreateStream { definition, .. } => {
+            resolve_references(definition.schema.declarations_mut(), path)?;
+            place(&mut definition.name, path)
+        }
         Statement::CreateStreamAs(statement) => {
             resolve_read(&mut statement.query.statement, path)?;
             place(&mut statement.clauses.name, path)
@@ -80,7 +93,7 @@ fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError>
             place(&mut definition.name, path)
         }
         Statement::Describe { name }
-        | Statement::ShowCreate { name }
+        | Statement::ShowCreate { kind: ShownKind::Relation | ShownKind::Policy(_), name }
         | Statement::View(
             ViewStatement::Explain { name }
             | ViewStatement::Audit { name }
@@ -93,6 +106,7 @@ fn resolve(statement: &mut Statement, path: &SearchPath) -> Result<(), SqlError>
             | StreamStatement::DropConsumer { .. },
         )
         | Statement::View(ViewStatement::Show)
+        | Statement::ShowCreate { .. }
         | Statement::ShowStreams
         | Statement::ShowIndexes
         | Statement::ShowTransaction { .. }
@@ -150,14 +164,35 @@ fn resolve_catalog(statement: &mut CatalogStatement, path: &SearchPath) -> Resul
         CatalogStatement::CreateSchema { .. }
         | CatalogStatement::Drop(_)
         | CatalogStatement::DropIndexes(_)
+        | CatalogStatement::Function(_)
+        | CatalogStatement::RenameIndex { .. }
+        | CatalogStatement::Sequence(_)
+        | CatalogStatement::Comment { .. }
         | CatalogStatement::SetOwner { kind: ObjectKind::Schema, .. } => Ok(()),
+        CatalogStatement::Alter(Alter { name, actions, .. }) => {
+            for action in actions {
+                if let Action::Add { elements, .. } = action {
+                    resolve_references(&mut elements.declarations, path)?;
+                }
+            }
+            find(name, path)
+        }
         CatalogStatement::CreateIndex(CreateIndex { table: name, .. })
-        | CatalogStatement::Alter(Alter { name, .. })
         | CatalogStatement::Rename(Rename { name, .. })
         | CatalogStatement::SetOwner { name, .. }
+        | CatalogStatement::SetShards { name, .. }
         | CatalogStatement::SetHistory { name, .. }
         | CatalogStatement::Refresh { name } => find(name, path),
     }
+}
+
+fn resolve_references(declarations: &mut Declarations, path: &SearchPath) -> Result<(), SqlError> {
+    for constraint in &mut declarations.constraints {
+        if let ConstraintKind::ForeignKey(key) = &mut constraint.kind {
+            find(&mut key.table, path)?;
+        }
+    }
+    Ok(())
 }
 
 fn resolve_access(statement: &mut AccessStatement, path: &SearchPath) -> Result<(), SqlError> {
@@ -165,9 +200,16 @@ fn resolve_access(statement: &mut AccessStatement, path: &SearchPath) -> Result<
         AccessStatement::Grant { granted, .. } | AccessStatement::Revoke { granted, .. } => {
             let Granted::Privileges(_, objects) = granted else { return Ok(()) };
             let resolved = objects.iter().map(|object| match object {
-                // Only the key of a server or wrapper has a space.
+                Object::Table(key)
+                    if let Some(name) = key.strip_prefix(&ForeignKind::Function.key("")) =>
+                {
+                    Ok(Object::Table(ForeignKind::Function.key(&path.function(name))))
+                }
+                // Otherwise, only the key of a server or wrapper has a space.
                 Object::Table(name) if !name.contains(' ') => path.find(name).map(Object::Table),
-                Object::Cluster | Object::Schema(_) | Object::Table(_) => Ok(object.clone()),
+                Object::Cluster | Object::Schema(_) | Object::Consumer(_) | Object::Table(_) => {
+                    Ok(object.clone())
+                }
             });
             *objects = resolved.collect::<Result<BTreeSet<_>, _>>()?;
             Ok(())

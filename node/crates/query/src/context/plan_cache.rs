@@ -14,8 +14,8 @@ use std::sync::{Arc, Weak};
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::schema::ColumnType;
-use alluvium_core::stream::StreamCatalog;
-use alluvium_core::view::{View, ViewCatalog};
+use alluvium_core::stream::Stream;
+use alluvium_core::view::{View, ViewEntry};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
@@ -35,8 +35,9 @@ use datafusion::prelude::SessionConfig;
 use parking_lot::Mutex;
 
 use super::frontier::Physical;
-use super::literals::starts_write;
+use super::literals::{parameterize, starts_write};
 use super::partitioned::is_function_of_rows;
+use super::point::Execution;
 use super::result::QueryResult;
 use super::result::{ResultShape, StatementDescription};
 use super::{Context, Pinned, Planning, staging};
@@ -64,6 +65,8 @@ pub(crate) struct CacheableQuery {
     /// The key of the generic plan for these parameter types.
     generic: Key,
     parameters: Vec<Parameter>,
+    /// The same statement with parameters in place of its literals, if it came without any.
+    without_literals: Option<Box<CacheableQuery>>,
 }
 
 /// The key of a cache entry.
@@ -122,21 +125,20 @@ enum Cached {
     No,
 }
 
-/// The catalogs that a plan was built from, compared by address. Holding them prevents a newer
-/// catalog from being allocated at the same address.
+/// The catalogs that a plan was built from, compared by address. A weak reference prevents a newer
+/// catalog from being allocated at the same address, and keeps no outdated one in memory.
 #[derive(Clone, Debug)]
 pub(crate) struct CatalogVersion {
-    catalog: StreamCatalog,
-    views: ViewCatalog,
-    /// `None` for an unrestricted caller. The reference is weak, because each new tenant makes
-    /// another copy of all roles, and every cached plan could keep one in memory.
+    catalog: Weak<BTreeMap<String, Arc<Stream>>>,
+    views: Weak<BTreeMap<String, ViewEntry>>,
+    /// `None` for an unrestricted caller.
     access: Option<Weak<Access>>,
 }
 
 impl CatalogVersion {
     pub(crate) fn is_same(&self, other: &CatalogVersion) -> bool {
-        Arc::ptr_eq(&self.catalog, &other.catalog)
-            && Arc::ptr_eq(&self.views, &other.views)
+        self.catalog.ptr_eq(&other.catalog)
+            && self.views.ptr_eq(&other.views)
             && self.access.as_ref().map(Weak::as_ptr) == other.access.as_ref().map(Weak::as_ptr)
     }
 }
@@ -148,6 +150,19 @@ impl Hash for Key {
 }
 
 impl Key {
+    /// Returns true if this is the key of the generic plan for an execution.
+    pub(crate) fn is_of(&self, execution: Execution<'_>) -> bool {
+        let types = execution.parameters.iter().map(|parameter| Some(&parameter.column_type));
+        let has_caller = match execution.caller {
+            Caller::Unrestricted => self.caller.is_empty(),
+            Caller::Role(role) => self.caller.strip_prefix('\0') == Some(&**role),
+        };
+        has_caller
+            && *self.sql == *execution.sql
+            && self.types.iter().map(Option::as_ref).eq(types)
+            && self.settings == *execution.settings
+    }
+
     /// Returns `None` if the query is too long to cache.
     fn new(
         sql: &str,
@@ -174,8 +189,27 @@ impl Key {
 }
 
 impl CacheableQuery {
-    /// Returns `None` if the query is too long to cache.
+    /// Returns `None` if the query is too long to cache, or the session uses no cached plans.
     pub(crate) fn new(
+        sql: &str,
+        parameters: &[Parameter],
+        caller: &Caller,
+        settings: &Arc<SessionSettings>,
+    ) -> Option<CacheableQuery> {
+        if !settings.caches_plans {
+            return None;
+        }
+        let mut query = CacheableQuery::verbatim(sql, parameters, caller, settings)?;
+        if parameters.is_empty()
+            && let Some((sql, literals)) = parameterize(sql)
+        {
+            query.without_literals =
+                CacheableQuery::verbatim(&sql, &literals, caller, settings).map(Box::new);
+        }
+        Some(query)
+    }
+
+    fn verbatim(
         sql: &str,
         parameters: &[Parameter],
         caller: &Caller,
@@ -185,7 +219,12 @@ impl CacheableQuery {
         let types = parameters.iter().map(|it| Some(it.column_type.clone())).collect();
         let generic = Key::new(sql, types, caller, settings);
         let generic = generic.filter(|_| sql.len() + value_bytes <= TEXT_BYTES_MAX)?;
-        Some(CacheableQuery { generic, parameters: parameters.to_vec() })
+        Some(CacheableQuery { generic, parameters: parameters.to_vec(), without_literals: None })
+    }
+
+    /// Returns the form in which the statement shares a plan with those that have other values.
+    pub(crate) fn parameterized(&self) -> Option<&CacheableQuery> {
+        if self.parameters.is_empty() { self.without_literals.as_deref() } else { Some(self) }
     }
 
     pub(crate) fn sql(&self) -> &str {
@@ -232,10 +271,10 @@ impl<T> PlanCache<T> {
         Some(Arc::clone(plan))
     }
 
-    pub(crate) fn insert(&self, key: Key, version: CatalogVersion, plan: T) {
+    pub(crate) fn insert(&self, key: Key, version: CatalogVersion, plan: impl Into<Arc<T>>) {
         let mut cached = self.plans.lock();
         let clock = cached.clock;
-        cached.by_key.insert(key, (clock, version, Arc::new(plan)));
+        cached.by_key.insert(key, (clock, version, plan.into()));
         if PLANS_MAX < cached.by_key.len() {
             let oldest = cached.by_key.iter().min_by_key(|(_, (used, ..))| *used);
             let oldest = oldest.map(|(key, _)| key.clone());
@@ -267,6 +306,7 @@ impl Context {
         self.request_companions(&cached.computed, read.groups.row_estimate());
         let (schema, batches) = match few_rows(&cached.plan, &read.groups, wanted.as_ref()) {
             Some(rows) => {
+                self.host.count_point_statement();
                 let schema = output::plain_schema(&cached.plan.schema());
                 let rows = output::plain_batch(&schema, rows?)?;
                 (schema, output::ready(Vec::from_iter((rows.num_rows() != 0).then_some(rows))))
@@ -290,7 +330,8 @@ impl Context {
 
     pub(crate) fn cached(&self, query: &CacheableQuery) -> Option<CacheHit> {
         let version = self.catalog_version();
-        if !query.parameters.is_empty()
+        if let Some(query) = query.parameterized()
+            && !query.parameters.is_empty()
             && let Some(cached) = self.plans.get(query.key_of_types(), &version)
             && let Some(lookup) = &cached.lookup
             && let Some((wanted, selection)) = lookup.look_for(&cached.selection, &query.parameters)
@@ -338,7 +379,8 @@ impl Context {
         physical: &Arc<dyn ExecutionPlan>,
         tag: CommandTag,
     ) -> Cached {
-        let (catalog, views) = (Arc::clone(&pinned.catalog), Arc::clone(&pinned.views));
+        let catalog = Arc::downgrade(&pinned.catalog);
+        let views = Arc::downgrade(&pinned.views);
         let access = pinned.rights.known().as_ref().map(Arc::downgrade);
         let version = CatalogVersion { catalog, views, access };
         let (Some(query), [groups]) = (query, planning.groups.as_slice()) else {
@@ -355,9 +397,10 @@ impl Context {
         };
         let definition = groups.definition();
         let planned = Planned { logical: plan, physical, definition, selection };
-        let lookup = Lookup::of(query.sql(), &query.parameters, &planned);
+        let shared = query.parameterized().unwrap_or(&query);
+        let lookup = Lookup::of(shared.sql(), &shared.parameters, &planned);
         let (key, physical) = match &lookup {
-            Some(_) => (query.generic, without_values(physical)),
+            Some(_) => (shared.generic.clone(), without_values(physical)),
             None => (query.key_of_values(), Ok(Arc::clone(physical))),
         };
         let Ok(physical) = physical else { return Cached::No };
@@ -408,8 +451,13 @@ impl Context {
     }
 
     pub(crate) fn catalog_version(&self) -> CatalogVersion {
-        let (catalog, views) = (self.host.catalog(), self.host.views());
-        let access = self.rights().known().as_ref().map(Arc::downgrade);
+        self.catalog_version_for(&self.caller)
+    }
+
+    pub(crate) fn catalog_version_for(&self, caller: &Caller) -> CatalogVersion {
+        let catalog = Arc::downgrade(&self.host.catalog());
+        let views = Arc::downgrade(&self.host.views());
+        let access = matches!(caller, Caller::Role(_)).then(|| Arc::downgrade(&self.host.access()));
         CatalogVersion { catalog, views, access }
     }
 }

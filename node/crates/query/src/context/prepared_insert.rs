@@ -12,10 +12,9 @@ use alluvium_core::stream::Stream;
 use alluvium_formats::columns;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::names::folded_parts;
-use alluvium_sql::parser::Statement;
-use alluvium_sql::parser::parameters::{Parameter, Placeholders};
+use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::settings::UTC;
-use arrow::array::RecordBatch;
+use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use chrono::Datelike;
 use chrono::{DateTime, NaiveDate, NaiveDateTime, Utc};
@@ -24,14 +23,13 @@ use datafusion::sql::sqlparser::ast::{self, Expr, SetExpr, Value};
 
 use super::appends::Appends;
 use super::insert_columns::Defaulted;
-use super::plan_cache::{CacheableQuery, CatalogVersion};
 use super::{Context, QueryResult};
 use crate::output;
 
 /// An `INSERT` into a stream or table, for the parameter types that it was built with.
 #[derive(Debug)]
 pub(crate) struct InsertTemplate {
-    stream: Arc<Stream>,
+    pub(crate) stream: Arc<Stream>,
     pub(crate) defaulted: Defaulted,
     schema: SchemaRef,
     /// The type of each column of `schema`, and its cell in each row.
@@ -42,45 +40,13 @@ pub(crate) struct InsertTemplate {
 #[derive(Debug)]
 pub(crate) enum Cell {
     Constant(ScalarValue),
-    /// The index of a parameter that has the type of its column, or another integer type.
+    /// The index of a parameter that has the type of its column, another integer type, or text
+    /// for a UUID or a date.
     Parameter(usize),
     Now,
 }
 
 impl Context {
-    /// Caches the template of an `INSERT` that has just succeeded, or that it has none.
-    pub(crate) fn prepare_insert(&self, query: &CacheableQuery, version: CatalogVersion) {
-        let key = query.key_of_types();
-        if self.inserts.get(key, &version).is_none() {
-            let template = self.template(query.sql(), query.parameters());
-            self.inserts.insert(key.clone(), version, template);
-        }
-    }
-
-    /// Runs an `INSERT` from its template. Returns `None` if the statement must be planned.
-    pub(crate) async fn run_prepared_insert(
-        &self,
-        query: &CacheableQuery,
-    ) -> Result<Option<QueryResult>, SqlError> {
-        let cached = self.inserts.get(query.key_of_types(), &self.catalog_version());
-        let Some(template) = cached.as_deref().and_then(Option::as_ref) else { return Ok(None) };
-        let Some(rows) = template.rows(query.parameters()) else { return Ok(None) };
-        let mut appends = Appends::new(self, &template.stream, template.defaulted.clone());
-        appends.append_all(output::ready(vec![rows])).await?;
-        let (count, as_of, notices) = appends.finish();
-        Ok(Some(QueryResult { notices, ..QueryResult::inserted(count, as_of)? }))
-    }
-
-    fn template(&self, sql: &str, parameters: &[Parameter]) -> Option<InsertTemplate> {
-        let Statement::Insert { mut insert, .. } =
-            self.parse(sql, Placeholders::Typed(&[])).ok()?
-        else {
-            return None;
-        };
-        let stream = self.target(&insert).ok().filter(|it| !it.definition.schema.is_table())?;
-        self.insert_template(stream, &mut insert, parameters)
-    }
-
     /// Returns the template for the rows that an `INSERT` proposes.
     pub(crate) fn insert_template(
         &self,
@@ -113,13 +79,35 @@ impl Context {
 }
 
 /// Returns the rows of a query that is a `VALUES` list and nothing else.
-fn plain_values(query: &ast::Query) -> Option<Vec<&[Expr]>> {
+pub(crate) fn plain_values(query: &ast::Query) -> Option<Vec<&[Expr]>> {
     let SetExpr::Values(values) = query.body.as_ref() else { return None };
     let is_plain = query.to_string() == values.to_string();
     is_plain.then(|| values.rows.iter().map(|row| row.content.as_slice()).collect())
 }
 
 impl InsertTemplate {
+    /// Appends the rows to a stream. Returns `None` if the statement must be planned.
+    pub(crate) async fn append(
+        &self,
+        context: &Context,
+        parameters: &[Parameter],
+    ) -> Result<Option<QueryResult>, SqlError> {
+        let Some(rows) = self.rows(parameters) else { return Ok(None) };
+        let mut appends = Appends::new(context, &self.stream, self.defaulted.clone());
+        appends.append_all(output::ready(vec![rows])).await?;
+        let (count, as_of, notices) = appends.finish();
+        Ok(Some(QueryResult { notices, ..QueryResult::inserted(count, as_of)? }))
+    }
+
+    pub(crate) fn has_one_row(&self) -> bool {
+        self.columns.iter().all(|(_, cells)| cells.len() == 1)
+    }
+
+    /// Returns true if the statement draws from a sequence.
+    pub(crate) fn draws(&self) -> bool {
+        self.defaulted.draws(self.stream.definition.schema.columns())
+    }
+
     pub(crate) fn rows(&self, parameters: &[Parameter]) -> Option<RecordBatch> {
         let now = Utc::now().timestamp_micros();
         let columns = self.columns.iter().map(|(column_type, cells)| {
@@ -142,11 +130,26 @@ impl Cell {
             Cell::Constant(constant) => Some(constant.clone()),
             Cell::Parameter(index) => {
                 let Parameter { column_type: given, text } = &parameters[*index];
-                let is_valid = given == column_type || value(given, text.as_deref()).is_some();
+                // Text is planned as a literal without a type, but its null has one.
+                let is_null_text = *given == ColumnType::Text && text.is_none();
+                let is_valid = given == column_type
+                    || !is_null_text && value(given, text.as_deref()).is_some();
                 value(column_type, text.as_deref()).filter(|_| is_valid)
             }
             Cell::Now => Some(timestamp(column_type, now)),
         }
+    }
+
+    /// Returns the value that a column must equal, unless it is null or unusual.
+    pub(crate) fn bind_key(
+        &self,
+        column_type: &ColumnType,
+        parameters: &[Parameter],
+    ) -> Option<ArrayRef> {
+        if matches!(self, Cell::Now) {
+            return None;
+        }
+        self.bind(column_type, parameters, 0).filter(|value| !value.is_null())?.to_array().ok()
     }
 
     /// Reads an expression in a session with this time zone.
@@ -167,7 +170,10 @@ impl Cell {
             (Value::Placeholder(name), _) => {
                 let index = name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?;
                 let given = &parameters.get(index)?.column_type;
-                let fits = given == column_type || (is_integer(given) && is_integer(column_type));
+                let fits = given == column_type
+                    || (is_integer(given) && is_integer(column_type))
+                    || (*given == ColumnType::Text
+                        && matches!(column_type, ColumnType::Uuid | ColumnType::Date));
                 return fits.then_some(Cell::Parameter(index));
             }
             (Value::Null, _) => None,
@@ -188,7 +194,7 @@ pub(crate) fn is_integer(column_type: &ColumnType) -> bool {
 }
 
 /// Reads a value in the form in which the log stores it, unless the text is unusual.
-fn value(column_type: &ColumnType, text: Option<&str>) -> Option<ScalarValue> {
+pub(crate) fn value(column_type: &ColumnType, text: Option<&str>) -> Option<ScalarValue> {
     let Some(text) = text else {
         return ScalarValue::try_from(columns::log_type(column_type)).ok();
     };
@@ -208,7 +214,7 @@ fn value(column_type: &ColumnType, text: Option<&str>) -> Option<ScalarValue> {
             text.parse().ok().filter(|it: &f64| it.is_normal() || text == "0")?.into()
         }
         ColumnType::Numeric { .. } => decimal(text, &columns::log_type(column_type))?,
-        ColumnType::Text | ColumnType::Json => text.into(),
+        ColumnType::Text | ColumnType::Json | ColumnType::Jsonb => text.into(),
         ColumnType::Uuid => {
             has_shape(text, "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx").then_some(text)?.into()
         }

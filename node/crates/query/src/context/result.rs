@@ -1,6 +1,6 @@
 //! The result of a statement.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Frontier;
@@ -71,11 +71,13 @@ impl QueryResult {
         count: u64,
         as_of: Vec<(String, Frontier)>,
     ) -> Result<QueryResult, SqlError> {
-        let field = Field::new("count", DataType::Int64, false)
-            .with_metadata([(ROW_COUNT.into(), String::new())].into());
-        let schema = Arc::new(Schema::new(vec![field]));
+        static SCHEMA: LazyLock<SchemaRef> = LazyLock::new(|| {
+            let field = Field::new("count", DataType::Int64, false)
+                .with_metadata([(ROW_COUNT.into(), String::new())].into());
+            Arc::new(Schema::new(vec![field]))
+        });
         let rows = Int64Array::from(vec![i64::try_from(count).unwrap_or(i64::MAX)]);
-        let batch = RecordBatch::try_new(schema, vec![Arc::new(rows)])
+        let batch = RecordBatch::try_new(Arc::clone(&SCHEMA), vec![Arc::new(rows)])
             .map_err(|error| SqlError::internal(error.to_string()))?;
         Ok(QueryResult { as_of, ..QueryResult::of(batch, CommandTag::Insert(count)) })
     }

@@ -6,10 +6,11 @@ use alluvium_core::stream::Stream;
 use alluvium_core::view::View;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::SqlError;
-use arrow::array::RecordBatch;
+use arrow::array::{BooleanArray, RecordBatch};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryReservation};
 
 use super::Context;
+use crate::events::Keys;
 use crate::host::transactions::OpenTransaction;
 use crate::transaction::buffer::{Buffer, KEY_BYTES, convert};
 use crate::transaction::{KeptCause, WriteState, no_memory, too_large};
@@ -41,6 +42,18 @@ pub(crate) fn stage(
     transaction.write(stream, bytes_max(context), &|| reserve(context), write)
 }
 
+/// Marks the keys that no earlier step of the statement has written. Returns `None` for all.
+pub(crate) fn unwritten(
+    context: &Context,
+    table: &Arc<Stream>,
+    keys: &Keys,
+) -> Result<Option<BooleanArray>, SqlError> {
+    let (Some(transaction), Some(start)) = (&context.transaction, &context.statement_start) else {
+        return Ok(None);
+    };
+    transaction.read(table, |buffer| buffer.unwritten_since(start.mark(table.id), keys))
+}
+
 fn reserve(context: &Context) -> MemoryReservation {
     MemoryConsumer::new("uncommitted rows").register(&context.runtime().memory_pool)
 }
@@ -58,7 +71,9 @@ pub(crate) fn record_direct_write(context: &Context) {
 /// Lets a statement that alone exceeds the size limit write outside its transaction, and returns
 /// the warning for its client. Its rows must not overtake uncommitted ones of the same stream.
 pub(crate) fn leave_transaction(context: &Context, stream: &Stream) -> Result<String, SqlError> {
-    if context.transaction.as_ref().is_some_and(|transaction| transaction.touches(stream.id)) {
+    if context.statement_start.is_some()
+        || context.transaction.as_ref().is_some_and(|transaction| transaction.touches(stream.id))
+    {
         return Err(too_large(bytes_max(context)));
     }
     Ok(format!(

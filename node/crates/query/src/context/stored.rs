@@ -216,8 +216,11 @@ impl ReadStored for Context {
     ) -> BoxFuture<'a, Result<Followed, SqlError>> {
         async move {
             let RowsTable { view, plan, .. } = &stored.rows;
+            if plan.is_table && !self.holds_whole(view) {
+                return Box::pin(self.follow_table(&stored.rows, key)).await;
+            }
             let acknowledged = self.pin_sources(plan, &Freshness::Linearizable).await?;
-            if plan.shards().is_some() {
+            if view.definition.options.has_filtered_shards() {
                 let (shards, floor) = (self.shards(view, plan), frontiers(plan, &acknowledged));
                 // A lease has no access to indexes.
                 let (_, ranges) = ranges_with(plan, key, |order| order == 0)?;
@@ -276,11 +279,13 @@ impl Context {
         let keys = keys.iter().zip(output.order()).map(|(values, (column, _))| {
             cast(values, output.schema().field(*column).data_type()).map(|it| canonical(&it))
         });
-        let ranges = output.ranges_of(&keys.collect::<Result<Vec<_>, _>>()?)?;
+        let keys = keys.collect::<Result<Vec<_>, _>>()?;
+        let ranges = output.ranges_of(&keys)?;
+        let hashes = self.slice_hashes(&rows.plan, if order == 0 { &keys } else { &[] })?;
         let held = loop {
-            let pins = self.pin_sources(&rows.plan, freshness).await?;
+            let pins = self.pin_keys(&rows.plan, &hashes, freshness).await?;
             let index = rows.plan.index(order);
-            match self.reach(rows, &pins).await? {
+            match self.reach_keys(rows, &pins, &hashes).await? {
                 Reached::Here(held) if index.is_none_or(|it| held.progress.is_complete(it)) => {
                     break held;
                 }
@@ -332,7 +337,7 @@ async fn find_in(
 
 /// Returns the readable order that begins with the most columns of a key, and its ranges that have
 /// the rows with that key. If there is no such order, it returns all rows.
-fn ranges_with(
+pub(super) fn ranges_with(
     plan: &DataflowPlan,
     key: Option<&Key>,
     is_readable: impl Fn(usize) -> bool,

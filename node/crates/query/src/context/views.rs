@@ -82,7 +82,13 @@ impl Context {
             };
             let Some(transaction) = &self.transaction else { return Ok(committed(hidden)) };
             let overlaid = transaction.read(stream, |buffer| {
-                overlay::table(buffer, committed(HiddenColumns::Included), hidden)
+                let mut earlier =
+                    self.statement_start.as_ref().map(|start| buffer.before(start.mark(stream.id)));
+                overlay::table(
+                    earlier.as_mut().unwrap_or(buffer),
+                    committed(HiddenColumns::Included),
+                    hidden,
+                )
             })?;
             Ok(overlaid.unwrap_or_else(|| committed(hidden)))
         };

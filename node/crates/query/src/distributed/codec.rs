@@ -28,12 +28,14 @@ use datafusion_proto::physical_plan::{PhysicalExtensionCodec, PhysicalProtoConve
 
 use super::Plan;
 use super::scan::{LocalNode, RangeScanExec};
+use super::snapshot_scan::SnapshotScanExec;
 
 pub(crate) type Expression = Arc<dyn PhysicalExpr>;
 
 /// The first byte of an encoded operator, which says whose it is.
 const OURS: u8 = 0;
 const LIBRARY: u8 = 1;
+const SNAPSHOT_SCAN: u8 = 2;
 
 /// The definition of the grouped `count(DISTINCT …)`, whose name is that of `count`.
 const COUNT_DISTINCT: &[u8] = b"distinct";
@@ -120,6 +122,11 @@ impl PhysicalExtensionCodec for Codec {
         to: &mut Vec<u8>,
         converter: &dyn PhysicalProtoConverterExtension,
     ) -> Result<()> {
+        if let Some(scan) = plan.downcast_ref::<SnapshotScanExec>() {
+            to.push(SNAPSHOT_SCAN);
+            to.extend_from_slice(&scan.encode());
+            return Ok(());
+        }
         let Some(scan) = plan.downcast_ref::<RangeScanExec>() else {
             to.push(LIBRARY);
             return DistributedCodec.try_encode(plan, to, converter);
@@ -141,6 +148,9 @@ impl PhysicalExtensionCodec for Codec {
         match (bytes.split_first(), &self.node) {
             (Some((&OURS, scan)), Some(node)) => {
                 Ok(Arc::new(RangeScanExec::read(Reader::new(scan), node)?))
+            }
+            (Some((&SNAPSHOT_SCAN, scan)), Some(node)) => {
+                Ok(Arc::new(SnapshotScanExec::decode(scan, node)?))
             }
             (Some((&LIBRARY, operator)), _) => {
                 DistributedCodec.try_decode(operator, inputs, context, converter)

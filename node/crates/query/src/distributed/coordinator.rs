@@ -79,7 +79,12 @@ impl ExecutionPlan for CoordinatorExec {
         let context = self.routing.node.context().with_runtime(task.runtime_env());
         let rows = self.stages.execute(index, Arc::new(context.with_session_config(config)))?;
         if !self.routing.is_analyzed {
-            return Ok(rows);
+            // The stages have the leases of the snapshots that their tasks scan.
+            let stages = Arc::clone(&self.stages);
+            let rows = rows.inspect(move |_| {
+                let _until_the_end = &stages;
+            });
+            return Ok(Box::pin(RecordBatchStreamAdapter::new(self.schema(), rows)));
         }
         let (stages, analyzed) = (Arc::clone(&self.stages), Arc::clone(&self.analyzed));
         let analysis = stream::once(async move {

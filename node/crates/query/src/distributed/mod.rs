@@ -27,6 +27,7 @@ pub(crate) mod pull;
 pub(crate) mod request;
 pub(crate) mod routing;
 pub(crate) mod scan;
+pub(crate) mod snapshot_scan;
 pub(crate) mod stages;
 pub(crate) mod worker;
 
@@ -47,7 +48,7 @@ type Plan = Arc<dyn ExecutionPlan>;
 
 /// The version of the messages between nodes. Increment it whenever their encoding, the set of
 /// functions or the state of an aggregate changes.
-const VERSION: u8 = 6;
+const VERSION: u8 = 7;
 
 /// The hash of a fixed row. DataFusion does not guarantee the same hashes on all CPUs.
 static FINGERPRINT: LazyLock<u64> = LazyLock::new(|| {

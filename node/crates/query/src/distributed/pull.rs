@@ -35,7 +35,7 @@ pub const STARTING_FRAGMENTS_MAX: usize = 64;
 pub enum Order {
     /// Any order, as SQL allows.
     Any,
-    /// The order of a sequential read by one thread.
+    /// The order of a sequential read by one thread, as a view reads: after any due compaction.
     Sequential,
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use alluvium_core::ids::{NodeId, PartitionNumber, StreamId};
+use alluvium_core::ids::{NodeId, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::access::caller::Caller;
 use futures::future::join_all;
 
@@ -93,6 +93,11 @@ impl Coordinator {
     }
 }
 
+/// Returns the id under which the rows of a table or view are routed. No stream has it.
+pub(crate) fn source_of_rows(view: ViewId) -> StreamId {
+    StreamId(1 << 63 | view.0)
+}
+
 async fn responds(workers: &dyn Workers, node: NodeId) -> bool {
     let probe = workers.call(node, Request::Probe.encode());
     tokio::time::timeout(PROBE_WAIT, probe).await.is_ok_and(|response| response.is_ok())
@@ -116,6 +121,11 @@ impl Routing {
     /// Returns true if the scans of the stream are distributed.
     pub(crate) fn covers(&self, stream: StreamId) -> bool {
         self.readers.keys().any(|(read, _)| *read == stream)
+    }
+
+    /// Returns true if the scans of a table or view are distributed.
+    pub(crate) fn covers_rows(&self, view: ViewId) -> bool {
+        self.covers(source_of_rows(view))
     }
 
     /// Returns the task that reads a partition. The coordinator's pulls those without a reader.

@@ -4,8 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use alluvium_core::codec::{Reader, Writer};
-use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::definition::{decode_definition, encode_definition};
+use alluvium_core::schema::partitioning::Partitioner;
 use alluvium_core::stream::{Stream, StreamDefinition};
 use alluvium_formats::columns;
 use alluvium_sql::error::SqlError;
@@ -39,6 +40,7 @@ use super::codec::{Codec, Expression};
 use super::colocation::Placement;
 use super::routing::Routing;
 use super::{Plan, metrics};
+use crate::host::FragmentOutput;
 use crate::host::Workers;
 use crate::integers::to_usize;
 
@@ -60,6 +62,13 @@ pub(crate) trait LocalNode: fmt::Debug + Send + Sync {
 
     /// Pins the ranges that this node holds, and plans a scan of all of them.
     async fn open(&self, scan: &Scan, ranges: &[OffsetRange]) -> Result<Plan, SqlError>;
+
+    /// Sends an encoded request for a snapshot to its holder, which may be this node.
+    async fn ask_holder(
+        &self,
+        holder: NodeId,
+        request: bytes::Bytes,
+    ) -> Result<FragmentOutput, SqlError>;
 
     /// Applies the optimizer rules whose operators have no wire form to one stage.
     fn finish(&self, stage: Plan) -> Result<Plan>;
@@ -237,6 +246,12 @@ impl RangeScanExec {
     pub(super) fn placement(&self) -> Option<Placement> {
         let (Scan { stream, definition, columns, .. }, routing) =
             (&self.scan, self.routing.as_ref()?);
+        // The events of a key are in one partition only if the stream has never grown.
+        let has_grown = definition.has_grown()
+            || self.ranges.iter().any(|(range, _)| definition.partitions <= range.partition.0);
+        if has_grown || definition.schema.partitioning().partitioner != Partitioner::Xxh64 {
+            return None;
+        }
         let partitions = (0..definition.partitions).map(PartitionNumber);
         let tasks = Vec::from_iter(partitions.map(|it| routing.task_of(*stream, it)));
         let holders = |key: &usize| (0..columns.len()).filter(|it| columns[*it] == *key).collect();

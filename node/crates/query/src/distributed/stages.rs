@@ -37,8 +37,10 @@ use super::coordinator::CoordinatorExec;
 use super::local::reveal;
 use super::routing::Routing;
 use super::scan::RangeScanExec;
+use super::snapshot_scan::SnapshotScanExec;
 
-/// Distributes a plan that has [`RangeScanExec`] leaves, and finishes any other.
+/// Distributes a plan that has [`RangeScanExec`] or [`SnapshotScanExec`] leaves, and finishes any
+/// other.
 #[derive(Debug)]
 pub(crate) struct Stages {
     /// Applies the rules whose operators have no wire form.
@@ -69,6 +71,9 @@ impl PhysicalOptimizerRule for Stages {
 }
 
 fn routing_of(plan: &Plan) -> Option<Arc<Routing>> {
+    if let Some(scan) = plan.downcast_ref::<SnapshotScanExec>() {
+        return scan.routing.clone();
+    }
     match plan.downcast_ref::<RangeScanExec>() {
         Some(scan) => scan.routing.clone(),
         None => plan.children().into_iter().find_map(routing_of),
@@ -92,7 +97,7 @@ fn cut(plan: Plan, routing: &Routing, options: &ConfigOptions) -> Result<Plan> {
     let plan = colocate(&plan, &|plan| stays(plan, &codec))?;
     let checker = codec.clone();
     let task_count = move |event: DesiredTaskCountEvent<'_>| {
-        if event.plan.is::<RangeScanExec>() {
+        if event.plan.is::<RangeScanExec>() || event.plan.is::<SnapshotScanExec>() {
             return Some(Ok(DesiredTaskCountEventResponse::desired(tasks)));
         }
         stays(event.plan, &checker).then(|| Ok(DesiredTaskCountEventResponse::maximum(1)))

@@ -22,6 +22,7 @@ use crate::context::Context;
 use crate::context::dataflows::Maintain;
 use crate::context::fragment::ServeFragments;
 use crate::context::memory_quota::Runtimes;
+use crate::context::point::{Execution, PreparedPlan};
 use crate::context::result::QueryResult;
 use crate::context::row_policy::filter::FilterRows;
 use crate::context::shards::ServeShards;
@@ -35,6 +36,7 @@ use crate::statements::read_only;
 use crate::statements::table::compaction::Compact;
 use crate::statements::table::guard::GuardAppends;
 use crate::statements::view::healing::HealViews;
+use crate::statements::view::shards::UpgradeShards;
 use crate::statements::view::stored_plans::StorePlans;
 use crate::statements::view::upgrade::CheckUpgrade;
 use crate::views::ViewCompiler;
@@ -68,15 +70,16 @@ impl Engine {
             settings: Arc::default(),
             changed: None,
             subquery_results: Tables::new(),
+            statement_start: None,
             transaction: None,
             progress: Arc::default(),
             base: Arc::new(compiler.base().clone()),
             compiler,
             computed: Arc::default(),
+            table_feeds: Arc::default(),
             table_plans: Arc::default(),
             footers: Arc::new(Footers::new(options.footer_bytes_max)),
             plans: Arc::default(),
-            inserts: Arc::default(),
             points: Arc::default(),
             descriptions: Arc::default(),
             runtimes: Arc::new(Runtimes::new(options.statement_bytes_max)),
@@ -105,7 +108,7 @@ impl Engine {
         sql: &'a str,
         freshness: Freshness,
     ) -> BoxFuture<'a, Result<QueryResult, SqlError>> {
-        self.inner.run(sql, &[], freshness)
+        self.inner.run(sql, &[], freshness, None)
     }
 
     /// Runs one statement with values for its parameters.
@@ -115,7 +118,29 @@ impl Engine {
         parameters: &'a [Parameter],
         freshness: Freshness,
     ) -> BoxFuture<'a, Result<QueryResult, SqlError>> {
-        self.inner.run(sql, parameters, freshness)
+        self.inner.run(sql, parameters, freshness, None)
+    }
+
+    /// Like [`Engine::run_with`], and keeps the statement's point plan in `prepared`.
+    pub fn run_prepared<'a>(
+        &'a self,
+        sql: &'a str,
+        parameters: &'a [Parameter],
+        freshness: Freshness,
+        prepared: Option<&'a PreparedPlan>,
+    ) -> BoxFuture<'a, Result<QueryResult, SqlError>> {
+        self.inner.run(sql, parameters, freshness, prepared)
+    }
+
+    /// Runs a prepared, linearizable `SELECT` by primary key outside a transaction, if that needs
+    /// no wait. The result has at most one row, which is computed already.
+    #[must_use]
+    pub fn try_read(
+        &self,
+        prepared: &PreparedPlan,
+        execution: Execution<'_>,
+    ) -> Option<QueryResult> {
+        statements::point::try_read(self.inner.context(), prepared, execution)
     }
 
     /// Parses and authorizes a `COPY … FROM STDIN` statement.
@@ -144,6 +169,7 @@ pub(crate) trait Run:
     + Maintain
     + ReadStored
     + ServeShards
+    + UpgradeShards
     + ServeFragments
     + StorePlans
     + Send
@@ -155,6 +181,7 @@ pub(crate) trait Run:
         sql: &'a str,
         parameters: &'a [Parameter],
         freshness: Freshness,
+        prepared: Option<&'a PreparedPlan>,
     ) -> BoxFuture<'a, Result<QueryResult, SqlError>>;
 
     fn copy_in(&self, sql: &str) -> Result<CopyIn, SqlError>;
@@ -172,8 +199,9 @@ impl Run for Context {
         sql: &'a str,
         parameters: &'a [Parameter],
         freshness: Freshness,
+        prepared: Option<&'a PreparedPlan>,
     ) -> BoxFuture<'a, Result<QueryResult, SqlError>> {
-        statements::run(self, sql, parameters, freshness)
+        statements::run_prepared(self, sql, parameters, freshness, prepared)
     }
 
     fn copy_in(&self, sql: &str) -> Result<CopyIn, SqlError> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::ids::ViewId;
 use alluvium_core::meta::holds::Positions;
-use alluvium_core::stream::Stream;
+use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_dataflow::request::ShardRequest;
@@ -23,6 +23,17 @@ impl Engine {
     #[must_use]
     pub fn companions(&self, view: &Arc<View>, is_large: bool) -> Vec<(Arc<View>, bool)> {
         self.inner.maintained_companions(view, is_large)
+    }
+
+    /// Writes the rows of a grown table to their new partitions, and returns a frontier after them.
+    ///
+    /// # Errors
+    /// Fails if some row cannot be locked or written. A later call moves those that remain.
+    pub fn settle<'a>(
+        &'a self,
+        table: &'a Arc<Stream>,
+    ) -> BoxFuture<'a, Result<Frontier, SqlError>> {
+        self.inner.settle(table)
     }
 
     /// Takes the next step in the compaction of those partitions of a table that this node owns.
@@ -76,16 +87,23 @@ impl Engine {
         self.inner.stored_positions(view, shard)
     }
 
-    /// Returns the chunks of a shard's state from some node, or `None` if none has usable state.
+    /// Returns the chunks of each shard's state, or `None` if no node has usable state of one.
     ///
     /// # Errors
     /// Fails if the view cannot be planned, or the response breaks off.
-    pub fn export_shard<'a>(
+    pub fn export_shards<'a>(
         &'a self,
         view: &'a Arc<View>,
-        shard: u32,
-    ) -> BoxFuture<'a, Result<Option<FragmentOutput>, SqlError>> {
-        self.inner.export_shard(view, shard)
+    ) -> BoxFuture<'a, Result<Option<Vec<FragmentOutput>>, SqlError>> {
+        self.inner.export_shards(view)
+    }
+
+    /// Begins to replace a view that has the shards of cluster version 10 with one that has stages.
+    ///
+    /// # Errors
+    /// Fails if the view cannot be planned, or the catalog cannot be changed.
+    pub fn upgrade_shards<'a>(&'a self, view: &'a View) -> BoxFuture<'a, Result<(), SqlError>> {
+        self.inner.upgrade_shards(view)
     }
 
     /// Serves another node's request for a shard. Dropping the response cancels the request.

@@ -1,9 +1,15 @@
 //! The part of the host interface that reads and changes the catalog.
 
+use std::sync::Arc;
+
+use alluvium_core::comment::Comments;
 use alluvium_core::ids::StreamId;
 use alluvium_core::index::IndexChange;
 use alluvium_core::meta::change_logs::SetChangeLog;
-use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, Revision, SchemaCatalog};
+use alluvium_core::meta::{
+    AlterStream, DroppedStream, MetaOutcome, ObjectCommand, RenameView, Revision, SchemaCatalog,
+};
+use alluvium_core::sequence::Sequences;
 use alluvium_core::stream::{StreamCatalog, StreamDefinition};
 use alluvium_core::view::{ViewCatalog, ViewDefinition};
 use async_trait::async_trait;
@@ -99,6 +105,27 @@ pub trait CatalogHost: Send + Sync {
 
     /// Sets the change log of a view that is a dataflow.
     async fn set_change_log(&self, command: SetChangeLog) -> Result<(), HostError>;
+
+    /// Returns the sequences. Their values may be outdated.
+    fn sequences(&self) -> Arc<Sequences> {
+        Arc::default()
+    }
+
+    /// Returns the sequences with all values that were drawn before the call.
+    async fn current_sequences(&self) -> Result<Arc<Sequences>, HostError> {
+        Ok(self.sequences())
+    }
+
+    /// Returns the comments.
+    fn comments(&self) -> Arc<Comments> {
+        Arc::default()
+    }
+
+    /// Changes a sequence or a comment, or replaces a rewritten table.
+    async fn change_object(&self, command: ObjectCommand) -> Result<MetaOutcome, HostError> {
+        let _ = command;
+        Err(HostError::Invalid { reason: "this host has no sequences or comments".into() })
+    }
 
     /// Returns the created schemas.
     fn schemas(&self) -> SchemaCatalog;

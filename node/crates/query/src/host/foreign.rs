@@ -69,9 +69,14 @@ pub trait ForeignHost: Send + Sync {
         notices(&self.foreign(), read, self.now())
     }
 
-    /// Returns the reason why clients may not write to a table, if a source of a schema copies it.
+    /// Returns the reason why clients may not write to a mirror, or to a table that a source of a
+    /// schema copies.
     fn copy_refusal(&self, table: &str) -> Option<String> {
         let catalog = self.foreign();
+        if let Some(mirror) = catalog.values().find(|source| source.mirrors(table)) {
+            let name = &mirror.name;
+            return Some(format!("\"{table}\" is a mirror; write to Kafka, or DROP SOURCE {name}"));
+        }
         let source = catalog.values().find(|source| {
             source
                 .replication_link()

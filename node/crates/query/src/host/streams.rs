@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{NodeId, Offset, PartitionNumber, ViewId};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_dataflow::pins::{PartitionPin, TailPin};
@@ -38,6 +39,29 @@ pub trait StreamHost: Send + Sync {
         Ok(pins)
     }
 
+    /// Returns the ends that a linearizable [`StreamHost::pin`] would have, if this node knows them
+    /// without a request or a wait.
+    fn local_cut(&self, _stream: &Stream) -> Option<Frontier> {
+        None
+    }
+
+    /// Pins only the partitions that some slices of a table read.
+    async fn pin_slices(
+        &self,
+        table: &Stream,
+        slices: &[Slice],
+        freshness: &Freshness,
+    ) -> Result<Vec<PartitionPin>, HostError> {
+        let mut pins = self.pin(table, freshness).await?;
+        pins.retain(|pin| slices.iter().any(|slice| slice.reads(pin.partition)));
+        Ok(pins)
+    }
+
+    /// Returns the number of slices of a table, or `None` if every node keeps it whole.
+    fn slice_count(&self, _table: StreamId) -> Option<u32> {
+        None
+    }
+
     /// Closes the present time in all partitions of some streams, and returns it. A linearizable
     /// read then has every event that will ever have an earlier append time.
     async fn close_time(&self, streams: &[Arc<Stream>]) -> Result<Time, HostError>;
@@ -68,6 +92,15 @@ pub trait StreamHost: Send + Sync {
         start: Offset,
         end_min: Offset,
     ) -> Option<Vec<TailPin>>;
+
+    /// Waits until the local replica has reached the catalog's point of compaction.
+    async fn await_compaction(
+        &self,
+        _stream: &Stream,
+        _partition: PartitionNumber,
+    ) -> Result<(), HostError> {
+        Ok(())
+    }
 
     /// Returns true if this node has a replica of the partition.
     fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool;

@@ -14,6 +14,9 @@ use super::HostError;
 /// The contents of the system tables, and cancellation of running queries.
 #[async_trait]
 pub trait SystemHost: Send + Sync {
+    /// Counts a statement that a point plan has completed.
+    fn count_point_statement(&self) {}
+
     /// Returns the rows of `system.partitions`.
     async fn partitions(&self) -> Result<Vec<PartitionRow>, HostError>;
 
@@ -214,6 +217,8 @@ pub struct SegmentRow {
     pub first: Offset,
     /// Offset after the last event.
     pub end: Offset,
+    /// The number of rows in the file.
+    pub event_count: u64,
     /// File size.
     pub file_bytes: u64,
     /// Merge level, 0 for a newly sealed segment.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::partition::ProducerSequence;
 use alluvium_core::schema::DeletedEvents;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_sql::error::SqlError;
@@ -33,6 +34,10 @@ pub trait OpenTransaction: Debug + Send + Sync {
     /// Records the size of the uncommitted rows, for `system.transactions`.
     fn set_size(&self, rows: u64, bytes: u64);
 
+    /// Makes the transaction a producer's batch, which commits only if it is next in sequence.
+    /// A host without producers ignores this.
+    fn set_stamp(&self, _stamp: ProducerSequence) {}
+
     /// Locks the rows with these keys, whether they exist or not. `keys` has an array for each
     /// column of the primary key, in the type that the log stores. A key may be locked already.
     async fn lock(
@@ -41,6 +46,15 @@ pub trait OpenTransaction: Debug + Send + Sync {
         keys: &[ArrayRef],
         options: LockOptions,
     ) -> Result<Locked, SqlError>;
+
+    /// Locks the same hashes in every partition. Returns a frontier after the writes of all who
+    /// held them, and the schema version that each owner knows.
+    async fn lock_everywhere(
+        &self,
+        table: &Arc<Stream>,
+        hashes: Vec<u64>,
+        options: LockOptions,
+    ) -> Result<(Frontier, Vec<u32>), SqlError>;
 
     /// Returns a mark between the locks so far and later ones. All locks are after the mark 0.
     fn lock_mark(&self) -> u64;

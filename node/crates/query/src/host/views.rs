@@ -8,6 +8,7 @@ use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::lineage::Lineage;
 use alluvium_core::meta::erasures::Erasure;
 use alluvium_core::meta::holds::Holds;
+use alluvium_core::meta::rounds::{RoundChange, Runs};
 use alluvium_core::meta::version::NEWEST_VERSION;
 use alluvium_core::meta::{AlterStream, DataflowHeir, StorePlan};
 use alluvium_core::stream::{Frontier, Stream};
@@ -22,6 +23,7 @@ use alluvium_views::fold::Selection;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
+use tokio::sync::watch;
 
 use super::FragmentOutput;
 use super::{Freshness, HostError};
@@ -83,6 +85,16 @@ pub trait ViewHost: Send + Sync {
 
     /// Stores the plan of a dataflow. Does nothing if the command is outdated.
     async fn store_plan(&self, _command: StorePlan) -> Result<(), HostError> {
+        Err(without_views())
+    }
+
+    /// Follows the rounds of the views with stages.
+    fn runs(&self) -> watch::Receiver<Arc<Runs>> {
+        watch::Sender::default().subscribe()
+    }
+
+    /// Changes those rounds. Does nothing if the change is outdated.
+    async fn change_rounds(&self, _change: RoundChange) -> Result<(), HostError> {
         Err(without_views())
     }
 

@@ -137,7 +137,10 @@ impl PhysicalExpr for CachedLikeExpr {
     }
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ColumnarValue> {
-        let column = batch.column(self.index);
+        // `CASE` tries its conditions on a batch without columns, and expects an error.
+        let Some(column) = batch.columns().get(self.index) else {
+            return self.like.evaluate(batch);
+        };
         let answer = match column.as_string_view_opt() {
             Some(texts) if self.texts.is_worth_it(texts) => {
                 self.texts.evaluate(texts, |texts| self.evaluate_values(texts))?

@@ -15,7 +15,7 @@ use datafusion::common::Result;
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TransformedResult, TreeNodeRecursion};
 use datafusion::logical_expr::{ColumnarValue, Operator};
-use datafusion::physical_expr::expressions::BinaryExpr;
+use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr};
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr, conjunction, split_conjunction};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
@@ -27,7 +27,7 @@ use datafusion::physical_plan::projection::ProjectionExec;
 type Plan = Arc<dyn ExecutionPlan>;
 type Expr = Arc<dyn PhysicalExpr>;
 
-/// Guards the conditions in filters, projections and joins that compute with numbers.
+/// Guards the conditions in filters, projections and joins that have arithmetic or cast a text.
 #[derive(Debug)]
 pub(crate) struct GuardedConditions;
 
@@ -57,23 +57,24 @@ impl PhysicalOptimizerRule for GuardedConditions {
 
 /// The other parts get a filter of their own, so that the plan keeps what it infers from them.
 fn in_filter(filter: &FilterExec) -> Result<Option<Plan>> {
-    if !guard(filter.predicate())?.transformed {
+    let input = &filter.input().schema();
+    if !guard(filter.predicate(), input)?.transformed {
         return Ok(None);
     }
     let parts = split_conjunction(filter.predicate()).into_iter().cloned();
-    let (failing, others): (Vec<_>, Vec<_>) = parts.partition(can_fail);
+    let (failing, others): (Vec<_>, Vec<_>) = parts.partition(|part| can_fail(part, input));
     let mut last = FilterExecBuilder::from(filter);
     if !others.is_empty() {
         let first = FilterExec::try_new(conjunction(others), Arc::clone(filter.input()))?;
         last = last.with_input(Arc::new(first));
     }
-    Ok(Some(Arc::new(last.with_predicate(guard(&conjunction(failing))?.data).build()?)))
+    Ok(Some(Arc::new(last.with_predicate(guard(&conjunction(failing), input)?.data).build()?)))
 }
 
 fn in_projection(projection: &ProjectionExec) -> Result<Option<Plan>> {
     let (mut columns, mut is_changed) = (projection.expr().to_vec(), false);
     for column in &mut columns {
-        let guarded = guard(&column.expr)?;
+        let guarded = guard(&column.expr, &projection.input().schema())?;
         (column.expr, is_changed) = (guarded.data, is_changed || guarded.transformed);
     }
     if !is_changed {
@@ -85,7 +86,7 @@ fn in_projection(projection: &ProjectionExec) -> Result<Option<Plan>> {
 fn in_join(plan: &Plan) -> Result<Option<Plan>> {
     let guarded = |filter: Option<&JoinFilter>| -> Result<Option<JoinFilter>> {
         let Some(filter) = filter else { return Ok(None) };
-        let Transformed { data, transformed, .. } = guard(filter.expression())?;
+        let Transformed { data, transformed, .. } = guard(filter.expression(), filter.schema())?;
         let (columns, schema) = (filter.column_indices().to_vec(), Arc::clone(filter.schema()));
         Ok(transformed.then(|| JoinFilter::new(data, columns, schema)))
     };
@@ -106,19 +107,22 @@ fn in_join(plan: &Plan) -> Result<Option<Plan>> {
 }
 
 /// Wraps the outermost conditions in an expression that have a part that can fail.
-fn guard(expr: &Expr) -> Result<Transformed<Expr>> {
+fn guard(expr: &Expr, input: &Schema) -> Result<Transformed<Expr>> {
     Arc::clone(expr).transform_down(|expr| {
         if connective(&expr).is_none() {
             return Ok(Transformed::no(expr));
         }
-        let is_needed = can_fail(&expr);
+        let is_needed = can_fail(&expr, input);
         let expr = if is_needed { Arc::new(Guarded(expr)) } else { expr };
         Ok(Transformed::new(expr, is_needed, TreeNodeRecursion::Jump))
     })
 }
 
-fn can_fail(expr: &Expr) -> bool {
+fn can_fail(expr: &Expr, input: &Schema) -> bool {
     let fails = |part: &Expr| {
+        if let Some(cast) = part.downcast_ref::<CastExpr>() {
+            return Ok(cast.expr().data_type(input)?.is_string() && !cast.cast_type().is_string());
+        }
         Ok(part
             .downcast_ref::<ScalarFunctionExpr>()
             .is_some_and(|it| alluvium_functions::numbers::can_fail(it.fun())))

@@ -4,14 +4,18 @@
 
 pub(crate) mod cooperative_join;
 pub(crate) mod count_distinct;
+pub(crate) mod date_filters;
 pub(crate) mod dictionary_like;
 pub(crate) mod direct_aggregate;
 pub(crate) mod eager_aggregation;
 pub(crate) mod fast_expressions;
 pub(crate) mod filter_pushdown;
 pub(crate) mod guarded_conditions;
+pub(crate) mod join_keys;
+pub(crate) mod leaf_expressions;
 pub(crate) mod missing_sorts;
 pub(crate) mod runtime_filter;
+pub(crate) mod selective_scans;
 pub(crate) mod topk_pushdown;
 
 use std::sync::Arc;
@@ -27,7 +31,8 @@ pub(crate) fn finish(
     plan: Arc<dyn ExecutionPlan>,
     config: &ConfigOptions,
 ) -> Result<Arc<dyn ExecutionPlan>> {
-    let rules: [&dyn PhysicalOptimizerRule; 5] = [
+    let rules: [&dyn PhysicalOptimizerRule; 6] = [
+        &selective_scans::SelectiveScans,
         &runtime_filter::RuntimeFilterPushdown,
         &guarded_conditions::GuardedConditions,
         &fast_expressions::FastExpressions,

@@ -186,6 +186,9 @@ fn signature(function: &str) -> &'static [Option<ColumnType>] {
         "abs" | "cbrt" | "exp" | "ln" | "log10" | "sqrt" | "sin" | "cos" | "tan" | "radians"
         | "degrees" | "percentile_cont" | "percentile_disc" => &[Some(Double)],
         "pow" | "power" | "atan2" => &[Some(Double), Some(Double)],
+        _ if function.contains("_advisory_") => {
+            &[Some(ColumnType::BigInt), Some(ColumnType::BigInt)]
+        }
         "chr" | "ntile" => &[Some(Integer)],
         "make_date" => &[Some(Integer), Some(Integer), Some(Integer)],
         "left" | "right" | "repeat" | "lpad" | "rpad" => &[Some(Text), Some(Integer)],

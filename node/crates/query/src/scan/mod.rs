@@ -4,6 +4,8 @@
 //! `segments` reads the Parquet files, unless `positions` can do without them.
 
 pub(crate) mod deferred;
+mod gaps;
+mod key_partitions;
 mod positions;
 pub(crate) mod segments;
 pub(crate) mod snapshot;

@@ -9,11 +9,13 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::schema::{DeletedEvents, OffsetSet};
+use alluvium_formats::columns::offsets;
 use alluvium_formats::layout::Layout;
 use arrow::array::{ArrayRef, BooleanArray, Int32Array, Int64Array, RecordBatch, UInt64Array};
 use arrow::compute::filter_record_batch;
 use arrow::error::ArrowError;
 
+use arrow::datatypes::DataType;
 use datafusion::common::pruning::PruningStatistics;
 use datafusion::common::{Column, ScalarValue};
 
@@ -67,7 +69,7 @@ impl ReadSnapshot {
                 sealed_end = sealed_end.max(segment.end);
                 let first = segment.first.max(pin.start);
                 let end = segment.end.min(pin.end);
-                if first < end {
+                if first < end && segment.event_count() != 0 {
                     let segment = segment.clone();
                     snapshot.segments.push(SegmentPart {
                         partition: pin.partition,
@@ -79,14 +81,14 @@ impl ReadSnapshot {
                 }
             }
             for tail in &pin.tail {
-                let tail_end = tail.first.advance(rows_of(&tail.rows));
+                let Some(last) = offsets::of(&tail.rows).values().last() else { continue };
+                let tail_end = Offset(last.cast_unsigned() + 1);
                 // The tail may still hold rows that have been sealed. Skip them so that they count
                 // once.
                 let first = tail.first.max(sealed_end);
                 let end = tail_end.min(pin.end);
                 if first < end {
-                    let skip = to_usize(first.since(tail.first));
-                    let rows = tail.rows.slice(skip, to_usize(end.since(first)));
+                    let rows = offsets::within(&tail.rows, first..end);
                     snapshot.tails.push(TailPart { partition: pin.partition, first, end, rows });
                 }
             }
@@ -116,7 +118,7 @@ impl ReadSnapshot {
         self.segments.iter_mut().for_each(|part| part.deleted = deleted.of(part.partition));
         self.segments.retain(|part| part.row_count() != 0);
         for part in &mut self.tails {
-            let kept = deleted.of(part.partition).mask_of_others(part.first..part.end);
+            let kept = deleted.of(part.partition).lacks_each(offsets::of(&part.rows).values());
             part.rows = filter_record_batch(&part.rows, &kept.into())?;
         }
         Ok(self)
@@ -126,17 +128,33 @@ impl ReadSnapshot {
 impl SegmentPart {
     /// Returns true if the whole file is read. Only then are the file's statistics exact.
     pub(crate) fn is_whole(&self) -> bool {
-        self.row_count() == to_usize(self.segment.end.since(self.segment.first))
+        self.offset_count() == self.segment.end.since(self.segment.first)
     }
 
+    /// Returns true if only the file's offsets tell which of its rows are read.
+    pub(crate) fn needs_filter(&self) -> bool {
+        self.segment.gap_count != 0 && !self.is_whole()
+    }
+
+    /// Returns the number of rows that are read, which is a bound if the part needs a filter.
     pub(crate) fn row_count(&self) -> usize {
-        to_usize(self.end.since(self.first) - self.deleted.count(self.first..self.end))
+        to_usize(self.offset_count().min(self.segment.event_count()))
+    }
+
+    fn offset_count(&self) -> u64 {
+        self.end.since(self.first) - self.deleted.count(self.first..self.end)
     }
 
     /// Returns the statistics of a column, unless it was added after the segment was written.
     pub(crate) fn column(&self, stored_name: &str) -> Option<&ColumnStatistics> {
         self.segment.columns.iter().find(|column| column.name == stored_name)
     }
+}
+
+/// Returns false for a type whose stored values have another order than its own, so that their
+/// least and greatest are no bounds. Segments store intervals as text.
+pub(crate) fn has_bounds(data_type: &DataType) -> bool {
+    !matches!(data_type, DataType::Interval(_))
 }
 
 /// Pruning statistics with one container per segment. They describe whole files, so the bounds hold
@@ -154,6 +172,9 @@ impl SegmentBounds<'_> {
     ) -> Option<ArrayRef> {
         let stored_name = self.layout.stored_name(name);
         let data_type = self.layout.segment().field_with_name(stored_name).ok()?.data_type();
+        if !has_bounds(data_type) {
+            return None;
+        }
         let values =
             self.parts.iter().map(|part| match part.column(stored_name).and_then(&value) {
                 // The type may have been widened since the segment was written.
@@ -209,7 +230,7 @@ impl PruningStatistics for SegmentBounds<'_> {
 
     // Count the rows of whole files, to match the null counts.
     fn row_counts(&self) -> Option<ArrayRef> {
-        let counts = self.parts.iter().map(|part| part.segment.end.since(part.segment.first));
+        let counts = self.parts.iter().map(|part| part.segment.event_count());
         Some(Arc::new(UInt64Array::from_iter_values(counts)))
     }
 
@@ -279,8 +300,4 @@ impl PruningStatistics for OffsetBounds {
     fn contained(&self, _: &Column, _: &HashSet<ScalarValue>) -> Option<BooleanArray> {
         None
     }
-}
-
-fn rows_of(rows: &RecordBatch) -> u64 {
-    u64::try_from(rows.num_rows()).expect("a usize has at most 64 bits")
 }

@@ -41,10 +41,12 @@ use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 use datafusion::physical_plan::union::UnionExec;
 use parquet::arrow::arrow_reader::RowSelection;
 
-use super::positions;
 use super::segments::{Footers, PinnedSegment, SegmentReaders, store_url};
-use super::snapshot::{OffsetBounds, ReadSnapshot, SegmentBounds, SegmentPart, TailPart};
+use super::snapshot::{
+    OffsetBounds, ReadSnapshot, SegmentBounds, SegmentPart, TailPart, has_bounds,
+};
 use super::versions::VersionAdapters;
+use super::{gaps, key_partitions, positions};
 use crate::distributed::codec::Codec;
 use crate::distributed::pull::RemoteExec;
 use crate::distributed::routing::Routing;
@@ -126,6 +128,11 @@ impl StreamTable {
     /// Like [`Self::prune`], with a physical predicate over `schema`.
     fn prune_by(&self, filter: Arc<dyn PhysicalExpr>, schema: SchemaRef) -> Result<ReadSnapshot> {
         let mut snapshot = self.snapshot().clone();
+        let excluded = key_partitions::excluded(&self.stream.definition, &filter);
+        snapshot.segments.retain(|part| !excluded.contains(&part.partition));
+        snapshot.tails.retain(|part| !excluded.contains(&part.partition));
+        snapshot.remote.retain(|part| !excluded.contains(&part.offsets.partition));
+
         let builder = PruningPredicateBuilder::new().with_file_schema(schema);
         let Ok(predicate) = builder.try_build(filter) else {
             // A predicate that cannot be evaluated on bounds prunes nothing.
@@ -166,14 +173,19 @@ impl StreamTable {
         let schema = Arc::new(self.shown.project(projection)?);
         let mut inputs: Vec<Arc<dyn ExecutionPlan>> = Vec::new();
         if positions::are_all_columns(&schema) {
-            let tiered = snapshot.segments.extract_if(.., |part| part.segment.guard.is_remote());
+            let tiered = snapshot.segments.extract_if(.., |part| {
+                part.segment.guard.is_remote() && part.segment.gap_count == 0
+            });
             let tiered = Vec::from_iter(tiered);
             if !tiered.is_empty() {
                 inputs.push(positions::scan(&schema, &tiered, limit)?);
             }
         }
+        for part in snapshot.segments.extract_if(.., |part| part.needs_filter()) {
+            inputs.push(self.scan_sparse(state, part, projection)?);
+        }
         if !snapshot.segments.is_empty() {
-            inputs.push(self.scan_segments(state, snapshot.segments, projection, limit)?);
+            inputs.push(self.scan_segments(state, snapshot.segments, projection, limit, None)?);
         }
         if !snapshot.tails.is_empty() {
             inputs.push(self.scan_tails(state, snapshot.tails, projection, limit)?);
@@ -189,12 +201,43 @@ impl StreamTable {
         UnionExec::try_new(inputs)
     }
 
+    /// Plans the scan of a part of a segment that has gaps.
+    fn scan_sparse(
+        &self,
+        state: &dyn Session,
+        part: SegmentPart,
+        projection: &[usize],
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let condition = gaps::condition(&part);
+        let offset = self.stored.scan().index_of(HIDDEN_COLUMNS[1])?;
+        let mut columns = projection.to_vec();
+        columns.extend((!projection.contains(&offset)).then_some(offset));
+        let (first, end) = (part.segment.first, part.segment.end);
+        let whole = SegmentPart { first, end, deleted: Default::default(), ..part };
+        let events =
+            self.scan_segments(state, vec![whole], &columns, None, Some(condition.clone()))?;
+
+        let schema = events.schema();
+        let condition =
+            state.create_physical_expr(condition, &DFSchema::try_from(Arc::clone(&schema))?)?;
+        let wanted =
+            schema.fields().iter().take(projection.len()).enumerate().map(|(index, field)| {
+                ProjectionExpr::new(Arc::new(Column::new(field.name(), index)), field.name())
+            });
+        Ok(Arc::new(ProjectionExec::try_new(
+            wanted,
+            Arc::new(FilterExec::try_new(condition, events)?),
+        )?))
+    }
+
+    /// Plans the scan of segments, which may skip the pages in which no row meets `pruning`.
     fn scan_segments(
         &self,
         state: &dyn Session,
         segments: Vec<SegmentPart>,
         projection: &[usize],
         limit: Option<usize>,
+        pruning: Option<Expr>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let stored = |field: &FieldRef| {
             Arc::new(Field::clone(field).with_name(self.stored.stored_name(field.name())))
@@ -221,11 +264,20 @@ impl StreamTable {
         )?;
         let groups = groups(files, state.config().target_partitions(), &whole)?;
         let parquet = &state.config_options().execution.parquet;
-        let options = TableParquetOptions { global: parquet.clone(), ..Default::default() };
+        let mut options = TableParquetOptions { global: parquet.clone(), ..Default::default() };
+        for name in self.stored.filtered() {
+            options.global.bloom_filter_on_read = true;
+            let column = options.column_specific_options.entry(name.clone()).or_default();
+            column.bloom_filter_enabled = Some(true);
+        }
         let readers = SegmentReaders { footers: Arc::clone(&self.footers) };
-        let source = ParquetSource::new(table_schema)
+        let mut source = ParquetSource::new(table_schema)
             .with_table_parquet_options(options)
             .with_parquet_file_reader_factory(Arc::new(readers));
+        if let Some(pruning) = pruning {
+            source = source
+                .with_predicate(state.create_physical_expr(pruning, &DFSchema::try_from(whole)?)?);
+        }
         let scan = FileScanConfigBuilder::new(store_url(), Arc::new(source))
             .with_file_groups(groups)
             .with_statistics(statistics)
@@ -233,7 +285,7 @@ impl StreamTable {
             .with_projection_indices(Some(indexes))?
             .with_limit(limit)
             .build();
-        named_like(DataSourceExec::from_data_source(scan), &self.shown.project(projection)?)
+        named_like(DataSourceExec::from_data_source(scan), &self.stored.scan().project(projection)?)
     }
 
     fn file(&self, part: &SegmentPart, file_schema: &SchemaRef) -> Result<PartitionedFile> {
@@ -243,7 +295,7 @@ impl StreamTable {
             .with_extension(PinnedSegment(part.segment.clone()))
             .with_partition_values(vec![ScalarValue::Int32(Some(to_i32(part.partition)))]);
         if !part.is_whole() {
-            // A file's rows are in offset order without gaps, so an offset range is a row range.
+            // This file's rows are in offset order without gaps, so an offset range is a row range.
             let row = |offset: Offset| count(offset.since(part.segment.first));
             let read = part.deleted.others(part.first..part.end).into_iter();
             let read = read.map(|range| row(range.start)..row(range.end));
@@ -409,7 +461,7 @@ fn statistics(part: &SegmentPart, file_schema: &SchemaRef) -> Result<Statistics>
 
 fn column_statistics(part: &SegmentPart, field: &FieldRef) -> Result<ColumnStatistics> {
     let mut known = ColumnStatistics::new_unknown();
-    if field.name() == "_offset" {
+    if field.name() == "_offset" && part.segment.gap_count == 0 {
         let read = part.deleted.others(part.first..part.end);
         let bound = |offset: Option<i64>| Precision::Exact(ScalarValue::Int64(offset));
         known.null_count = Precision::Exact(0);
@@ -422,7 +474,7 @@ fn column_statistics(part: &SegmentPart, field: &FieldRef) -> Result<ColumnStati
         return Ok(known);
     };
     let value = |array: &Option<arrow::array::ArrayRef>| -> Result<Precision<ScalarValue>> {
-        let Some(array) = array else {
+        let Some(array) = array.as_ref().filter(|_| has_bounds(field.data_type())) else {
             return Ok(Precision::Absent);
         };
         let value = ScalarValue::try_from_array(array, 0)?.cast_to(field.data_type())?;

@@ -1,7 +1,9 @@
 //! Execution of the statements that manage schemas, or that apply to several kinds of object.
 
 use alluvium_core::meta::PUBLIC;
+use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::access::{AccessCommand, Privilege, schema_key};
+use alluvium_core::meta::sessions::is_temporary;
 use alluvium_core::meta::{check_schema_name, split_table_name};
 use alluvium_formats::suggest;
 use alluvium_sql::error::SqlError;
@@ -11,6 +13,7 @@ use alluvium_sql::parser::catalog::{CatalogStatement, ObjectKind};
 use alluvium_sql::parser::stream::StreamStatement;
 use alluvium_sql::parser::tag::CommandTag;
 
+use crate::catalog::pg_catalog::tables::USER;
 use crate::catalog::{describe, system};
 use crate::context::{Context, QueryResult};
 use crate::foreign;
@@ -19,6 +22,7 @@ use crate::statements::indexes;
 use crate::statements::rename;
 use crate::statements::stream::alter;
 use crate::statements::view;
+use crate::statements::{comments, sequences};
 
 /// Returns true if a statement must see every change that any node has acknowledged. One that
 /// changes the catalog could otherwise refuse, skip or choose an object by what is long gone.
@@ -60,7 +64,19 @@ pub(crate) async fn run_catalog_statement(
         }
         CatalogStatement::CreateIndex(create) => indexes::create_index(context, create).await,
         CatalogStatement::DropIndexes(drop) => indexes::drop_indexes(context, &drop).await,
+        CatalogStatement::RenameIndex { name, if_exists, to } => {
+            Box::pin(indexes::rename_index(context, &name, if_exists, to)).await
+        }
+        CatalogStatement::Sequence(statement) => {
+            Box::pin(sequences::run(context, &statement)).await
+        }
+        CatalogStatement::Comment { target, text } => {
+            Box::pin(comments::run(context, target, text)).await
+        }
         CatalogStatement::Drop(drop) => drop::drop_objects(context, &drop).await,
+        CatalogStatement::Function(statement) => {
+            Box::pin(super::functions::run(context, statement)).await
+        }
         CatalogStatement::Rename(rename) => {
             rename::rename_table(context, &rename).await?;
             Ok(QueryResult::done(CommandTag::Alter(rename.kind.keywords())))
@@ -70,11 +86,17 @@ pub(crate) async fn run_catalog_statement(
             // Transferring ownership requires authority over the new owner.
             context.rights().on_cluster(Privilege::Admin)?;
             let table = match kind {
+                ObjectKind::Schema if name == PUBLIC && owner == USER => schema_key(PUBLIC),
                 ObjectKind::Schema => context.check_schema(&name).map(|()| schema_key(&name))?,
                 _ => name,
             };
-            context.host.change_access(AccessCommand::SetOwner { table, owner }).await?;
+            set_owner(context, table, owner).await?;
             Ok(QueryResult::done(CommandTag::Alter(kind.keywords())))
+        }
+        CatalogStatement::SetShards { name, if_exists, change } => {
+            let notices =
+                Box::pin(view::shards::set_shards(context, &name, if_exists, change)).await?;
+            Ok(QueryResult { notices, ..QueryResult::done(CommandTag::Alter("MATERIALIZED VIEW")) })
         }
         CatalogStatement::SetHistory { name, if_exists, history } => {
             view::change_log::set_history(context, name, if_exists, history).await?;
@@ -88,6 +110,25 @@ pub(crate) async fn run_catalog_statement(
             Ok(QueryResult::done(CommandTag::RefreshMaterializedView))
         }
     }
+}
+
+/// Gives an object another owner. The caller is an admin.
+pub(super) async fn set_owner(
+    context: &Context,
+    table: String,
+    mut owner: String,
+) -> Result<(), SqlError> {
+    let own = context.settings.name_of(&context.caller);
+    let is_role = |name: &str| context.host.access().roles().contains_key(name);
+    if !is_role(&owner) && ["current_user", "current_role"].contains(&owner.as_str()) {
+        own.clone_into(&mut owner);
+    }
+    // Neither the owner in `pg_catalog`, whom a dump names, nor a client without a login is a role.
+    let is_client = context.caller == Caller::Unrestricted && owner == own;
+    if (is_client || owner == USER) && !is_role(&owner) {
+        return Ok(());
+    }
+    Ok(context.host.change_access(AccessCommand::SetOwner { table, owner }).await?)
 }
 
 /// Returns the kind of an existing stream or view.
@@ -135,6 +176,11 @@ async fn create_schema(
     }
     if name == PUBLIC && if_not_exists {
         return Ok(());
+    }
+    if is_temporary(name) {
+        return Err(SqlError::invalid(format!(
+            "schema name \"{name}\" is reserved; choose another"
+        )));
     }
     check_schema_name(name).map_err(|error| SqlError::invalid(error.to_string()))?;
     let owner = owner.or_else(|| context.caller.owner());

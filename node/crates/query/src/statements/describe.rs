@@ -21,8 +21,10 @@ use datafusion::sql::sqlparser::ast;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use super::compound;
 use super::locking::parse_unlocked;
 use super::stream::insert::Target;
+use super::stream::insert_literals::LiteralInsert;
 use crate::catalog::Tables;
 use crate::context::Pinned;
 use crate::context::result::{ResultShape, StatementDescription};
@@ -30,7 +32,7 @@ use crate::context::{Context, is_target, partitioned};
 use crate::output;
 use crate::parameter_types::ParameterTypes;
 use crate::scan::table::HiddenColumns;
-use crate::statements::stream::delete;
+use crate::statements::stream::{delete, update};
 use crate::statements::table::describe;
 use crate::views::arrow_schema;
 
@@ -66,6 +68,12 @@ async fn describe_with_catch_up(
     sql: &str,
     known: &[Option<ColumnType>],
 ) -> Result<StatementDescription, SqlError> {
+    if let Some(insert) = LiteralInsert::of(context, sql, &[])
+        && let Some(parameters) = insert.parameter_types(known)
+        && let Ok(described) = Box::pin(describe_one(context, &insert.sample, &[])).await
+    {
+        return Ok(StatementDescription { parameters, ..described });
+    }
     let version = context.catalog_version();
     let described = match Box::pin(describe_one(context, sql, known)).await {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => {
@@ -74,7 +82,7 @@ async fn describe_with_catch_up(
         }
         described => described?,
     };
-    if !context.may_name_foreign(sql) {
+    if !context.may_name_foreign(sql) && !context.may_call_function(sql) {
         context.cache_description(sql, known, version, &described);
     }
     Ok(described)
@@ -124,6 +132,12 @@ async fn describe_one(
             let plan = output::unions_to_text(context.resolve(&state, plan)?)?;
             ResultShape::Of(output::plain_schema(&columns_of(context, plan)))
         }
+        Statement::Change(change) if compound::is_compound(&change) => {
+            let plan = Box::pin(compound::describe::plan(context, &change, None)).await?;
+            plan.map_or(ResultShape::None, |plan| {
+                ResultShape::Of(output::plain_schema(&columns_of(context, plan)))
+            })
+        }
         Statement::Foreign(ForeignStatement::Audit { .. }) => ResultShape::Some,
         Statement::Insert { .. }
         | Statement::Change(_)
@@ -170,8 +184,15 @@ async fn parameter_types(
                     let query = plan_over_empty_tables(context, *query).await;
                     query.and_then(|(_, query)| Ok(vec![query, time?.1]))
                 }
+                Err(Statement::Change(change)) if compound::is_compound(&change) => {
+                    Box::pin(compound::describe::plan(context, &change, Some(&mut types)))
+                        .await
+                        .map(|_| Vec::new())
+                }
                 Err(Statement::Change(delete)) => {
-                    let Some((_, query)) = delete::deletion(context, &delete)? else { break };
+                    let deleted = delete::deletion(context, &delete)?.map(|(_, query)| query);
+                    let updated = update::of(context, &delete)?.map(|update| update.query);
+                    let Some(query) = deleted.or(updated) else { break };
                     plan_over_empty_tables(context, query).await.map(|(_, plan)| vec![plan])
                 }
                 Err(Statement::Foreign(ForeignStatement::Copy { query, .. })) => {
@@ -260,7 +281,7 @@ fn columns_of(context: &Context, plan: LogicalPlan) -> SchemaRef {
 }
 
 /// Plans a query over empty tables.
-async fn plan_over_empty_tables(
+pub(super) async fn plan_over_empty_tables(
     context: &Context,
     read: Read,
 ) -> Result<(SessionState, LogicalPlan), SqlError> {

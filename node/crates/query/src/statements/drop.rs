@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use alluvium_core::meta::PUBLIC;
 use alluvium_core::meta::access::schema_key;
-use alluvium_core::meta::{DroppedStream, SchemaRefusal, split_table_name};
+use alluvium_core::meta::sessions::is_temporary;
+use alluvium_core::meta::{DroppedStream, SchemaRefusal, SequenceChange, split_table_name};
 use alluvium_core::view::ViewCatalog;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::names::is_reserved;
@@ -28,7 +29,7 @@ use crate::transaction::KeptCause;
 struct Targets {
     schemas: BTreeSet<String>,
     tables: BTreeSet<String>,
-    /// The keys of the foreign tables in the schemas.
+    /// The keys of the foreign tables and functions in the schemas.
     foreign: BTreeSet<String>,
     /// Streams that were dropped earlier, and whose events are deleted now.
     purged: Vec<DroppedStream>,
@@ -64,12 +65,19 @@ pub(crate) async fn drop_objects(
     }
     let mut notices = statements::drop_checked(context, &all, &foreign).await?;
     for table in &tables {
+        let purge = drop.purge || is_temporary(split_table_name(table).0);
         match views.contains_key(*table) {
             true => context.host.drop_view(table, drop.if_exists).await?,
-            false => context.host.drop_stream(table, drop.if_exists, drop.purge).await?,
+            false => context.host.drop_stream(table, drop.if_exists, purge).await?,
         }
     }
     for schema in &targets.schemas {
+        let sequences = Vec::from_iter(context.host.sequences().iter().cloned());
+        for sequence in &sequences {
+            if drop.cascade && split_table_name(&sequence.name).0 == schema {
+                context.sequences().change(sequence, SequenceChange::Drop).await?;
+            }
+        }
         context.host.drop_schema(schema, drop.if_exists).await?;
     }
     for dropped in &targets.purged {
@@ -104,7 +112,11 @@ fn target_schema(
     let tables = streams.keys().chain(views.keys());
     let mut tables = tables.filter(|table| split_table_name(table).0 == name).peekable();
     let foreign = context.host.foreign();
-    let mut foreign = foreign.keys().filter(|table| split_table_name(table).0 == name).peekable();
+    let mut foreign = foreign
+        .iter()
+        .filter(|(_, object)| split_table_name(&object.name).0 == name)
+        .map(|(key, _)| key)
+        .peekable();
     if !drop.cascade && tables.peek().or(foreign.peek()).is_some() {
         return Err(HostError::from(SchemaRefusal::NotEmpty { name: name.to_owned() }).into());
     }

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use alluvium_core::meta::access::RowCommand;
+use alluvium_core::partition::ProducerSequence;
 use alluvium_core::stream::Stream;
 use alluvium_formats::rows::own_bytes;
-use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::error::{ErrorKind, SqlError, SqlState};
 use alluvium_sql::parser::tag::CommandTag;
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
@@ -20,8 +21,9 @@ use crate::context::staging::{self, HeldEvents};
 use crate::context::{Context, QueryResult};
 use crate::events::log_schema;
 use crate::host::transactions::{OpenLoad, PendingWrite};
+use crate::statements::constraints::unique;
 use crate::transaction::WriteState;
-use crate::transaction::buffer::{convert, unconditional};
+use crate::transaction::buffer::{check_enforced, convert, unconditional};
 
 /// The rows of a `COPY`. Up to the size limit of a transaction, they are a write like any other.
 ///
@@ -83,6 +85,9 @@ impl Load {
         if stream.id != self.stream.id {
             return Err(dropped(&self.stream));
         }
+        if self.row_count != 0 {
+            check_enforced(&self.stream, stream)?;
+        }
         self.stream = Arc::clone(stream);
         if !stream.definition.schema.is_table() {
             context.check_new_rows(stream, RowCommand::Insert, &events).await?;
@@ -98,6 +103,14 @@ impl Load {
             if held.push(context, stream, events)? {
                 self.held = Some(held);
                 return Ok(());
+            }
+            if stream.definition.schema.uniques().next().is_some() {
+                return Err(SqlError::invalid(format!(
+                    "a COPY into a table with a unique constraint can have at most {} MiB: divide \
+                     it, or add the constraint after the load",
+                    staging::bytes_max(context).div_ceil(1 << 20)
+                ))
+                .with_state(SqlState::LimitExceeded));
             }
             if context.transaction.is_some() {
                 self.notices.push(staging::leave_transaction(context, stream)?);
@@ -142,6 +155,7 @@ impl Load {
             let Some((from, events)) = self.spool.pop().await? else { return Ok(()) };
             let context = &self.context;
             let stream = present(context, from.id).ok_or_else(|| dropped(&from))?;
+            check_enforced(&from, &stream)?;
             let events = convert(&events, &from, &stream)?;
             if stream.definition.schema.is_table() {
                 return self.stage(stream, events).await;
@@ -164,7 +178,15 @@ impl Load {
                 let open = staging::open(context)?;
                 let open = open.or_else(|| context.host.open_transaction(&context.user()));
                 let open = open.ok_or_else(no_transactions)?;
-                open.begin_load(&table, self.row_count, context.settings.lock_timeout).await?
+                let staged =
+                    open.begin_load(&table, self.row_count, context.settings.lock_timeout).await?;
+                // The lock may have waited for a statement that added a constraint.
+                context.host.catch_up().await?;
+                check_enforced(
+                    &table,
+                    &*present(context, table.id).ok_or_else(|| dropped(&table))?,
+                )?;
+                staged
             }
         };
         let staged = self.staged.insert(staged);
@@ -192,7 +214,7 @@ impl Load {
             let Some(held) = held else { return Ok(notices) };
             let events = concat_batches(&log_schema(&stream), &held.into_batches(&stream)?)?;
             if stream.definition.schema.is_table() {
-                upsert(&context, &stream, &events).await?;
+                upsert(&context, &stream, &events, None).await?;
             } else {
                 staging::open(&context)?.ok_or_else(no_transactions)?.check()?;
                 staging::stage(&context, &stream, &|buffer| buffer.add_events(&events))?;
@@ -216,19 +238,31 @@ async fn commit_staged(context: &Context, staged: Box<dyn OpenLoad>) -> Result<(
 }
 
 /// Writes events that replace or delete the rows with their keys.
-async fn upsert(
+pub(crate) async fn upsert(
     context: &Context,
     table: &Arc<Stream>,
     events: &RecordBatch,
+    stamp: Option<ProducerSequence>,
 ) -> Result<(), SqlError> {
     let attempt = |context: Context| {
         async move {
             let open = staging::open(&context)?.ok_or_else(no_transactions)?;
+            if let Some(stamp) = stamp {
+                open.set_stamp(stamp);
+            }
             locks::lock(&context, open.as_ref(), table, events, locks::options(&context)).await?;
             let mut events = events.clone();
             if !context.rights().appends_any(table) {
                 events = guard::check_locked_events(&context, table, &events).await?;
             }
+            Box::pin(unique::enforce(
+                &context,
+                open.as_ref(),
+                table,
+                &events,
+                locks::options(&context),
+            ))
+            .await?;
             staging::stage(&context, table, &|buffer| buffer.add_events(&events))?;
             Ok(QueryResult::done(CommandTag::Insert(events.num_rows() as u64)))
         }

@@ -5,9 +5,13 @@
 pub(crate) mod access;
 pub(crate) mod block;
 pub(crate) mod catalog;
+mod comments;
+mod compound;
+pub(crate) mod constraints;
 pub(crate) mod describe;
 mod drop;
 pub(crate) mod foreign;
+mod functions;
 mod indexes;
 pub(crate) mod load;
 mod locking;
@@ -15,10 +19,14 @@ mod open_transactions;
 pub(crate) mod point;
 pub(crate) mod read_only;
 mod rename;
+mod sequences;
+mod show_create;
 mod spool;
 pub(crate) mod stream;
 pub(crate) mod table;
+mod temporary;
 pub(crate) mod transaction;
+mod truncate;
 pub(crate) mod view;
 
 use alluvium_core::meta::access::Privilege;
@@ -26,12 +34,14 @@ use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::parser::Statement;
 use alluvium_sql::parser::parameters::{Parameter, Placeholders};
 use alluvium_sql::parser::tag::CommandTag;
+use datafusion::sql::sqlparser::ast;
 use futures::future::BoxFuture;
 
 use self::block::Scope;
 use self::catalog::needs_current_catalog;
 use crate::catalog::system;
 use crate::context::plan_cache::CacheableQuery;
+use crate::context::point::PreparedPlan;
 use crate::context::result::QueryResult;
 use crate::context::row_policy::writes::is_violation;
 use crate::context::{Context, deletions};
@@ -40,6 +50,7 @@ use crate::statements::foreign::statements;
 use crate::statements::stream::create;
 use crate::statements::stream::delete;
 use crate::statements::stream::insert;
+use crate::statements::stream::insert_literals::LiteralInsert;
 
 /// Runs one statement. The future is boxed because a statement may run others.
 pub(crate) fn run<'a>(
@@ -48,8 +59,19 @@ pub(crate) fn run<'a>(
     parameters: &'a [Parameter],
     freshness: Freshness,
 ) -> BoxFuture<'a, Result<QueryResult, SqlError>> {
+    run_prepared(context, sql, parameters, freshness, None)
+}
+
+/// Like [`run`], for a statement whose session may keep its plan.
+pub(crate) fn run_prepared<'a>(
+    context: &'a Context,
+    sql: &'a str,
+    parameters: &'a [Parameter],
+    freshness: Freshness,
+    prepared: Option<&'a PreparedPlan>,
+) -> BoxFuture<'a, Result<QueryResult, SqlError>> {
     Box::pin(async move {
-        let mut result = run_with_catch_up(context, sql, parameters, freshness).await?;
+        let mut result = run_with_catch_up(context, sql, parameters, freshness, prepared).await?;
         let read = Vec::from_iter(result.as_of.iter().map(|(name, _)| name.as_str()));
         result.notices.extend(context.host.source_notices(&read));
         // A transaction that was ended meanwhile may have read without its own writes.
@@ -59,24 +81,27 @@ pub(crate) fn run<'a>(
 }
 
 /// Runs a statement. If a name is unknown, outdated or denied, retries once after the catalog
-/// has caught up, and again whenever a deletion has overtaken it. This is safe because a statement
-/// has no effect until all of its names are resolved.
+/// has caught up, and again whenever a deletion or the copy of a table has overtaken it. This is
+/// safe because a statement has no effect until all of its names are resolved.
 async fn run_with_catch_up(
     context: &Context,
     sql: &str,
     parameters: &[Parameter],
     freshness: Freshness,
+    prepared: Option<&PreparedPlan>,
 ) -> Result<QueryResult, SqlError> {
     let mut has_caught_up = false;
     loop {
         let (before, _) = context.host.catalogs();
-        let error = match run_one(context, sql, parameters, freshness.clone()).await {
+        let error = match run_one(context, sql, parameters, freshness.clone(), prepared).await {
             Err(error) if is_violation(&error) => return Err(error),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Denied) => error,
             answer => return answer,
         };
         let (after, _) = context.host.catalogs();
-        if deletions::changed(&before, &after).next().is_some() {
+        let is_replaced =
+            before.iter().any(|(name, old)| after.get(name).is_some_and(|new| new.id != old.id));
+        if is_replaced || deletions::changed(&before, &after).next().is_some() {
             continue;
         }
         if has_caught_up {
@@ -92,23 +117,44 @@ async fn run_one(
     sql: &str,
     parameters: &[Parameter],
     freshness: Freshness,
+    prepared: Option<&PreparedPlan>,
 ) -> Result<QueryResult, SqlError> {
-    context.check_length(sql)?;
     context.transaction.iter().try_for_each(|transaction| transaction.check())?;
     let query = CacheableQuery::new(sql, parameters, &context.caller, &context.settings);
-    // Cached plans read the present.
-    let query = query.filter(|_| context.snapshot().is_none());
+    // A statement with parameters that can be cached is faster with a template.
+    if (query.is_none() || parameters.is_empty())
+        && let Some((context, statement)) = LiteralInsert::of(context, sql, parameters)
+            .and_then(|rows| rows.bind(context, parameters))
+    {
+        read_only::check_may_run(&context, &statement, "INSERT")?;
+        return Box::pin(dispatch(&context, statement, freshness, None)).await;
+    }
+    context.check_length(sql)?;
+    // Cached plans read the present, and would outlive the bodies of functions.
+    let query = query.filter(|_| context.snapshot().is_none() && !context.may_call_function(sql));
+    let candidate = query.as_ref().and_then(|query| point::Candidate::of(context, query, prepared));
+    if let Some(candidate) = &candidate
+        && let Some(answer) = candidate.run(context, &freshness).await?
+    {
+        return Ok(answer);
+    }
     if let Some(query) = &query
         && let Some(answer) = Box::pin(context.run_cached(query, &freshness)).await?
     {
         return Ok(answer);
     }
-    let candidate = query.as_ref().and_then(|query| point::Candidate::of(context, query));
-    if let Some(candidate) = &candidate
-        && let Some(answer) = Box::pin(candidate.run(context, &freshness)).await?
-    {
-        return Ok(answer);
-    }
+    Box::pin(plan_and_run(context, sql, parameters, freshness, query.clone(), candidate)).await
+}
+
+/// Runs a statement that no cached plan serves.
+async fn plan_and_run(
+    context: &Context,
+    sql: &str,
+    parameters: &[Parameter],
+    freshness: Freshness,
+    query: Option<CacheableQuery>,
+    candidate: Option<point::Candidate<'_>>,
+) -> Result<QueryResult, SqlError> {
     let statement = context.parse(sql, Placeholders::Values(parameters))?;
     read_only::check_may_run(context, &statement, sql)?;
     let scope = Scope::of(&statement);
@@ -143,8 +189,20 @@ async fn run_parsed(
     if locking::has_clause(&mut statement) {
         return Box::pin(locking::run(context, sql, parameters)).await;
     }
+    if let Statement::Read(read) = &statement
+        && !matches!(freshness, Freshness::AsOf(_))
+        && let Some(query) = compound::with_shared_rows(read)
+    {
+        return compound::read(context, query).await;
+    }
     if !needs_current_catalog(&statement) {
-        return dispatch(context, statement, freshness, query).await;
+        let is_query = matches!(statement, Statement::Read(_));
+        return match dispatch(context, statement, freshness.clone(), query).await {
+            Err(error) if is_query && error.is_lost_lease() => {
+                run_current(context, sql, parameters, freshness).await
+            }
+            outcome => outcome,
+        };
     }
     let attempt = || run_current(context, sql, parameters, freshness.clone());
     // This drops only its own stream, after a failure, and no conflict may prevent that.
@@ -168,6 +226,7 @@ fn run_current<'a>(
         }
         // The names are resolved again, since the search path may lead to other objects.
         let statement = context.parse(sql, Placeholders::Values(parameters))?;
+        temporary::prepare(context, &statement, sql).await?;
         dispatch(context, statement, freshness, None).await
     })
 }
@@ -193,17 +252,24 @@ async fn dispatch(
         }
         Statement::Change(change) => match delete::deletion(context, &change)? {
             Some((stream, query)) => Box::pin(delete::delete_events(context, &stream, query)).await,
-            None => Box::pin(table::change_rows(context, *change)).await,
+            None => match *change {
+                ast::Statement::Truncate(tables) => Box::pin(truncate::run(context, &tables)).await,
+                change => match stream::update::of(context, &change)? {
+                    Some(update) => Box::pin(stream::update::run(context, &update)).await,
+                    None => Box::pin(table::change_rows(context, change)).await,
+                },
+            },
         },
         Statement::ShowIndexes => indexes::show_indexes(context),
         Statement::CreateStream { definition, if_not_exists, tag } => {
-            Box::pin(create::create_stream(context, *definition, if_not_exists)).await?;
-            Ok(QueryResult::done(tag))
+            let notices =
+                Box::pin(create::create_stream(context, *definition, if_not_exists)).await?;
+            Ok(QueryResult { notices, ..QueryResult::done(tag) })
         }
         Statement::CreateStreamAs(statement) => {
             Box::pin(create::create_stream_as(context, *statement, &freshness)).await
         }
-        Statement::ShowCreate { name } => create::show_create_stream(context, &name),
+        Statement::ShowCreate { kind, name } => show_create::run(context, &kind, &name),
         Statement::Stream(statement) => stream::run_stream_statement(context, statement).await,
         Statement::Catalog(statement) => {
             Box::pin(catalog::run_catalog_statement(context, statement)).await

@@ -73,7 +73,8 @@ fn command_name(sql: &str) -> Result<String, SqlError> {
             continue;
         }
         let stands_alone =
-            ["INSERT", "UPDATE", "DELETE", "GRANT", "REVOKE"].contains(&word.as_str());
+            ["INSERT", "UPDATE", "DELETE", "MERGE", "TRUNCATE", "WITH", "GRANT", "REVOKE"]
+                .contains(&word.as_str());
         let is_last = stands_alone || (!name.is_empty() && word != "MATERIALIZED");
         name.push(word);
         if is_last {

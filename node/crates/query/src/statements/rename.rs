@@ -17,6 +17,11 @@ use crate::statements::stream::alter;
 
 pub(crate) async fn rename_table(context: &Context, rename: &Rename) -> Result<(), SqlError> {
     let Rename { kind, name, if_exists, to } = rename;
+    if let Some(sequence) =
+        context.host.sequences().named(name).filter(|_| *kind == ObjectKind::Table)
+    {
+        return super::sequences::rename(context, sequence, to).await;
+    }
     context.check_drop(name, *if_exists)?;
     let found = match catalog::kind_of(context, name) {
         Err(_) if *if_exists => return Ok(()),

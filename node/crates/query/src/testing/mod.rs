@@ -28,6 +28,7 @@ use alluvium_core::index::IndexChange;
 use alluvium_core::lineage::Lineage;
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::change_logs::SetChangeLog;
+use alluvium_core::meta::rounds::{RoundChange, Runs};
 use alluvium_core::meta::{AlterStream, DroppedStream, RenameView, SchemaCatalog, StorePlan};
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::time::Time;
@@ -47,6 +48,7 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 use tokio::sync::Barrier;
+use tokio::sync::watch;
 
 use crate::host::{
     CatalogHost, ColumnStatistics, Freshness, HostError, PartitionRow, ProducerRow, QuarantineRow,
@@ -79,6 +81,8 @@ pub struct MemHost {
     dataflows: Mutex<Arc<Dataflows>>,
     /// The catalogs that the host shows while it lags.
     outdated: Mutex<Option<(StreamCatalog, ViewCatalog)>>,
+    /// The rounds of shards, of which none is ever settled.
+    runs: watch::Sender<Arc<Runs>>,
     fold_pause: Mutex<Option<Arc<Barrier>>>,
 }
 
@@ -168,6 +172,7 @@ impl MemHost {
             nodes: OnceLock::new(),
             access: Mutex::default(),
             outdated: Mutex::default(),
+            runs: watch::Sender::default(),
             fold_pause: Mutex::default(),
         }
     }
@@ -373,7 +378,15 @@ fn write(
     let count = u64::try_from(batch.num_rows()).expect("a usize has at most 64 bits");
     let columns = statistics(&rows);
     let guard = Arc::new(());
-    Ok(SegmentPin { path, file_bytes, first, end: first.advance(count), columns, guard })
+    Ok(SegmentPin {
+        path,
+        file_bytes,
+        first,
+        end: first.advance(count),
+        gap_count: 0,
+        columns,
+        guard,
+    })
 }
 
 /// Converts rows to their file representation. Parquet has no matching interval type, so intervals
@@ -570,6 +583,15 @@ impl ViewHost for MemHost {
         Err(HostError::Invalid { reason: "this host cannot derive state".into() })
     }
 
+    fn runs(&self) -> watch::Receiver<Arc<Runs>> {
+        self.runs.subscribe()
+    }
+
+    async fn change_rounds(&self, change: RoundChange) -> Result<(), HostError> {
+        self.runs.send_modify(|runs| Arc::make_mut(runs).apply(change, 0));
+        Ok(())
+    }
+
     async fn store_plan(&self, command: StorePlan) -> Result<(), HostError> {
         self.lock().store_plan(&command);
         Ok(())
@@ -677,6 +699,7 @@ impl SystemHost for MemHost {
                         segment: segment_id,
                         first: segment.first,
                         end: segment.end,
+                        event_count: segment.event_count(),
                         file_bytes: segment.file_bytes,
                         level: 0,
                         event_time_min: None,

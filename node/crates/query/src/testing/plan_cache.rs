@@ -15,12 +15,8 @@ use crate::statements::point::Candidate;
 /// Returns the same engine without its cached plans and templates.
 #[must_use]
 pub fn without_plans(engine: &Engine) -> Engine {
-    let context = Context {
-        plans: Arc::default(),
-        inserts: Arc::default(),
-        points: Arc::default(),
-        ..engine.inner.context().clone()
-    };
+    let context =
+        Context { plans: Arc::default(), points: Arc::default(), ..engine.inner.context().clone() };
     Engine { inner: Arc::new(context) }
 }
 
@@ -46,7 +42,7 @@ pub fn run_template<'a>(
     let context = engine.inner.context();
     let query = cacheable(context, sql, parameters);
     Box::pin(async move {
-        let Some(candidate) = Candidate::of(context, &query) else { return Ok(None) };
+        let Some(candidate) = Candidate::of(context, &query, None) else { return Ok(None) };
         Box::pin(candidate.run(context, &Freshness::Linearizable)).await
     })
 }

@@ -133,6 +133,17 @@ impl OpenTransaction for MemTransaction {
         }
     }
 
+    async fn lock_everywhere(
+        &self,
+        table: &Arc<Stream>,
+        hashes: Vec<u64>,
+        options: LockOptions,
+    ) -> Result<(Frontier, Vec<u32>), SqlError> {
+        let hashes: ArrayRef = Arc::new(arrow::array::UInt64Array::from(hashes));
+        let locked = self.lock(table, &[hashes], options).await?;
+        Ok((locked.frontier, vec![locked.schema_version]))
+    }
+
     fn lock_mark(&self) -> u64 {
         self.streams.lock().locks.grant_count
     }

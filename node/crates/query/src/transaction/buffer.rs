@@ -46,10 +46,22 @@ pub(crate) struct Buffer {
     /// The last event of each key of a table, among the first `indexed` events.
     last_events: HashMap<Box<[u8]>, usize>,
     indexed: usize,
+    /// The claims to the values of each unique key, by its name.
+    claims: HashMap<String, Claims>,
+}
+
+/// For each of some events, the encoded value of a unique key, unless the event claims none.
+pub(crate) type UniqueValues = Vec<Option<Box<[u8]>>>;
+
+/// The events that have each value of a unique key, among the first `indexed` events.
+#[derive(Debug, Default)]
+struct Claims {
+    events: HashMap<Box<[u8]>, Vec<usize>>,
+    indexed: usize,
 }
 
 /// The lengths of a buffer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Mark {
     events: usize,
     locked: usize,
@@ -57,7 +69,7 @@ pub(crate) struct Mark {
 }
 
 /// Numbered rows.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Batches {
     /// Each batch with the number of its first row.
     batches: Vec<(usize, RecordBatch)>,
@@ -74,6 +86,7 @@ impl Buffer {
             deleted: Batches::default(),
             last_events: HashMap::new(),
             indexed: 0,
+            claims: HashMap::new(),
         }
     }
 
@@ -119,8 +132,29 @@ impl Buffer {
         }
     }
 
+    /// Returns a copy of the writes before a mark.
+    pub fn before(&self, mark: Mark) -> Buffer {
+        let mut copy = Buffer {
+            events: self.events.clone(),
+            deleted: self.deleted.clone(),
+            ..Buffer::new(&self.stream)
+        };
+        copy.truncate(mark);
+        copy
+    }
+
+    /// Marks the keys of a table that have no event after a mark.
+    pub fn unwritten_since(&mut self, mark: Mark, keys: &Keys) -> Result<BooleanArray, SqlError> {
+        self.update_index()?;
+        Ok(keys
+            .iter()
+            .map(|key| Some(self.last_events.get(key).is_none_or(|last| *last < mark.events)))
+            .collect())
+    }
+
     fn clear_index(&mut self) {
         self.last_events.clear();
+        self.claims.clear();
         self.indexed = 0;
     }
 
@@ -148,6 +182,9 @@ impl Buffer {
     /// Converts the events to a later definition, as a reader of the log would.
     pub fn convert_to(&mut self, stream: &Arc<Stream>) -> Result<(), SqlError> {
         if self.stream.definition.schema.version() != stream.definition.schema.version() {
+            if self.has_writes() {
+                check_enforced(&self.stream, stream)?;
+            }
             let convert_all = |old: &Batches| {
                 let mut new = Batches::default();
                 old.iter()
@@ -160,6 +197,30 @@ impl Buffer {
         }
         self.stream = Arc::clone(stream);
         Ok(())
+    }
+
+    /// Returns the last events of the rows that have had a value of `wanted` in a unique key.
+    pub fn last_claims(
+        &mut self,
+        key_name: &str,
+        values_of: &dyn Fn(&RecordBatch) -> Result<UniqueValues, SqlError>,
+        wanted: &RecordBatch,
+    ) -> Result<RecordBatch, SqlError> {
+        self.update_index()?;
+        let mut claims = self.claims.remove(key_name).unwrap_or_default();
+        let added = self.take_events((claims.indexed..self.indexed).collect())?;
+        for (value, number) in values_of(&added)?.into_iter().zip(claims.indexed..) {
+            if let Some(value) = value {
+                claims.events.entry(value).or_default().push(number);
+            }
+        }
+        claims.indexed = self.indexed;
+
+        let wanted = values_of(wanted)?.into_iter().flatten();
+        let numbers = wanted.filter_map(|value| claims.events.get(&value)).flatten().copied();
+        let events = self.take_events(numbers.collect())?;
+        self.claims.insert(key_name.to_owned(), claims);
+        Ok(self.last_events_of(&Keys::of(&self.stream, &events)?)?.1)
     }
 
     fn update_index(&mut self) -> Result<(), SqlError> {
@@ -291,6 +352,17 @@ pub(crate) fn unconditional(table: &Stream, events: &RecordBatch) -> Result<Reco
     let mut columns = events.columns().to_vec();
     columns[event_columns(table).replaces] = new_null_array(&DataType::Int64, events.num_rows());
     Ok(RecordBatch::try_new(events.schema(), columns)?)
+}
+
+/// Fails if a later definition has a constraint against which earlier writes were not checked.
+pub(crate) fn check_enforced(checked: &Stream, later: &Stream) -> Result<(), SqlError> {
+    if later.definition.schema.declarations().enforced_from <= checked.definition.schema.version() {
+        return Ok(());
+    }
+    Err(SqlError::conflict(format!(
+        "\"{}\" has gained a constraint since these rows were checked; write them again",
+        checked.definition.name
+    )))
 }
 
 /// Returns the values of a batch of `_partition` and `_offset`.

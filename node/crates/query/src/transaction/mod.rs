@@ -92,6 +92,8 @@ pub enum KeptCause {
     Drop,
     /// `ADVANCE CONSUMER` has committed the writes before it.
     Consumer,
+    /// A change of a definition that rests on the writes before it has committed them.
+    Definition,
     /// A statement alone has exceeded the size limit.
     Size,
     /// The cluster version has no transactions.
@@ -109,6 +111,10 @@ impl KeptCause {
             }
             KeptCause::Consumer => {
                 "the transaction's earlier writes were committed before ADVANCE CONSUMER"
+            }
+            KeptCause::Definition => {
+                "the transaction's earlier writes were committed, because a table that it had \
+                 written got a constraint, was rewritten, or had its identity restarted"
             }
             KeptCause::Size => {
                 "a statement above the size limit of a transaction took effect at once"
@@ -297,6 +303,13 @@ impl Transaction {
     /// Returns what a rollback to a savepoint would not undo.
     pub(crate) fn kept_since(&self, savepoint: &Savepoint) -> Kept {
         self.state.lock().irrevocable.since(savepoint.irrevocable)
+    }
+}
+
+impl Savepoint {
+    /// Returns the lengths that the buffer of a stream had.
+    pub(crate) fn mark(&self, stream: StreamId) -> Mark {
+        self.marks.get(&stream).copied().unwrap_or_default()
     }
 }
 

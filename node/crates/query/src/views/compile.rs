@@ -13,7 +13,7 @@ use alluvium_core::view::{Companion, Dialect, View, ViewCatalog, ViewDefinition}
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dialect::original::duplicate_aggregates::DuplicateAggregates;
 use alluvium_dialect::original::hidden_columns;
-use alluvium_dialect::relations::system_time;
+use alluvium_dialect::relations::{PrimaryKeys, system_time};
 use alluvium_formats::columns;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::names::table_of;
@@ -402,10 +402,6 @@ impl Base {
         let as_dataflow = || self.dataflow(&state, &plan, reads.clone(), task);
         let emits_final = task.definition.options.emit_final_after.is_some();
         match analysis::shape(&plan)? {
-            Shape::NoEvents if reads.is_empty() => Err(SqlError::unsupported(
-                "this query reads no stream and no view, so there is nothing to maintain: use \
-                 CREATE VIEW (without MATERIALIZED)",
-            )),
             _ if task.definition.options.dataflow || clock::is_read_by(&plan)? => as_dataflow(),
             _ if task.definition.options.final_after.is_some() => as_dataflow(),
             _ if is_temporal => as_dataflow(),
@@ -554,6 +550,7 @@ impl Base {
             }
             Dialect::Postgres { time_zone } => {
                 let mut state = over_tables(&self.state);
+                state.config_mut().set_extension(Arc::new(PrimaryKeys(Arc::clone(task.catalog))));
                 state.register_expr_planner(Arc::new(DuplicateAggregates::default()))?;
                 alluvium_dialect::prepare(
                     &mut state,
@@ -622,7 +619,11 @@ impl Base {
         let group_schema = definition.group_schema();
         let groups = stored_scan(&built.schema, &group_schema, &[])?;
         let (query, plan) = (plan.clone(), analysis::replace(plan, part, &groups)?);
-        let rows = RowWise::of(state, &plan, &group_schema)?;
+        // A session can span a split. Lookups and subscribers then need the merged rows.
+        let is_session =
+            definition.window.is_some_and(|it| matches!(it.kind, WindowKind::Session { .. }));
+        let spans_splits = is_session && built.stream.definition.has_grown();
+        let rows = RowWise::of(state, &plan, &group_schema)?.filter(|_| !spans_splits);
         let mut explanation = explain::maintained(&built);
         explanation.extend(explain::finishing(&plan));
         let schema = output::plain_schema(&arrow_schema(plan.schema()));

@@ -9,6 +9,7 @@ use alluvium_views::fold::{Component, Evaluate, Location, PathStep, Token};
 use arrow::datatypes::{DataType, Schema};
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, Literal, lit};
+use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use regex::Regex;
 
@@ -54,7 +55,9 @@ impl Walk<'_> {
     fn value(&mut self, expr: &Expr, location: Location) {
         let expr = self.without_text_casts(expr);
         match call(expr) {
-            ("make_array" | "struct", items) => self.items(items.iter(), &location),
+            ("json_embedded" | "make_array" | "struct", items) => {
+                self.items(items.iter(), &location)
+            }
             ("named_struct", pairs) => self.items(pairs.iter().skip(1).step_by(2), &location),
             ("to_json" | "to_jsonb", _) => self.json(expr, &location),
             _ if json_children(expr).is_some() => self.json(expr, &location),
@@ -92,6 +95,25 @@ impl Walk<'_> {
         if expr.is::<Literal>() {
             return;
         }
+
+        // A function of one column is a spelling. One of several is applied to a composed text.
+        let is_composed = 1 < collect_columns(expr).len();
+        match call(self.without_text_casts(expr)) {
+            ("initcap" | "lower" | "upper", [inner]) if is_composed => {
+                location.pattern.ignores.case = true;
+                return self.text(inner, location);
+            }
+            ("btrim" | "ltrim" | "rtrim", [inner])
+                if is_composed && location.pattern.is_empty() =>
+            {
+                location.pattern.ignores.padding = true;
+                return self.text(inner, location);
+            }
+            ("value_as_text", [array]) if call(array).0 == "make_array" => {
+                return self.array_text(call(array).1, &location);
+            }
+            _ => {}
+        }
         let Some(whole) = Concatenation::of(self.without_text_casts(expr)) else {
             location.pattern.has_fixed_length = matches!(self.tokens(expr)[..], [Token::Bytes(_)]);
             self.found.push(Component { value: (self.compile)(Arc::clone(expr)), location });
@@ -112,6 +134,20 @@ impl Walk<'_> {
             own.pattern.before.extend(before);
             own.pattern.after.splice(0..0, after);
             self.text(operand, own);
+        }
+    }
+
+    /// Adds the components of a text such as `{a,"b c",NULL}`.
+    fn array_text(&mut self, items: &[Expr], location: &Location) {
+        let mark = |text: &str| Token::Text(text.to_owned());
+        for (index, item) in items.iter().enumerate() {
+            let earlier = (0..index).flat_map(|_| [Token::Any, mark(",")]);
+            let later = (index + 1..items.len()).flat_map(|_| [mark(","), Token::Any]);
+            let mut own = location.clone();
+            own.pattern.ignores.quotes = true;
+            own.pattern.before.extend([mark("{")].into_iter().chain(earlier));
+            own.pattern.after.splice(0..0, later.chain([mark("}")]));
+            self.text(item, own);
         }
     }
 

@@ -7,8 +7,11 @@ use std::sync::Arc;
 
 use alluvium_views::fold::{Derivation, Evaluate};
 use arrow::datatypes::DataType;
+use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, CaseExpr, CastExpr, Column, lit};
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, CaseExpr, CastExpr, Column, Literal, lit,
+};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 
@@ -53,6 +56,9 @@ const INJECTIVE: &[&str] = &[
 
 /// The functions that return a part of a text.
 const PARTS: &[&str] = &["left", "right", "split_part", "substr"];
+
+/// The length from which a prefix or a suffix is taken to identify a key, as it holds most names.
+const IDENTIFYING_LENGTH_MIN: i64 = 16;
 
 /// The functions that return one of their arguments.
 const CHOICES: &[&str] = &["coalesce", "greatest", "least", "nullif", "nvl"];
@@ -112,7 +118,7 @@ fn relation(expr: &Expr, column: usize) -> Relation {
         return Relation::Identity { spelling: Arc::new(Column::new("key", 0)), is_total: true };
     }
     let function = expr.downcast_ref::<ScalarFunctionExpr>().map(ScalarFunctionExpr::name);
-    if function.is_some_and(|name| PARTS.contains(&name)) {
+    if function.is_some_and(|name| PARTS.contains(&name)) && !keeps_most(expr) {
         return Relation::Part;
     }
 
@@ -167,8 +173,26 @@ fn is_spelling(expr: &Expr) -> bool {
     let is_for_keys = |it: &DataType| it.is_string() || it.is_binary() || it.is_integer();
     if let Some(function) = expr.downcast_ref::<ScalarFunctionExpr>() {
         let is_cast = function.name() == "cast_as" && is_for_keys(function.return_type());
-        return is_cast || is_one_specifier(expr) || SPELLINGS.contains(&function.name());
+        return is_cast
+            || keeps_most(expr)
+            || is_one_specifier(expr)
+            || SPELLINGS.contains(&function.name());
     }
     expr.downcast_ref::<CastExpr>().is_some_and(|cast| is_for_keys(cast.cast_type()))
         || expr.downcast_ref::<BinaryExpr>().is_some_and(|it| *it.op() == Operator::StringConcat)
+}
+
+/// Returns true for a part of a text that has room for a whole name.
+fn keeps_most(expr: &Expr) -> bool {
+    let Some(function) = expr.downcast_ref::<ScalarFunctionExpr>() else { return false };
+    let number = |argument: &Expr| match argument.downcast_ref::<Literal>()?.value() {
+        ScalarValue::Int64(number) => *number,
+        _ => None,
+    };
+    match (function.name(), &Vec::from_iter(function.args().iter().skip(1).map(number))[..]) {
+        ("left" | "right", [Some(length)]) | ("substr", [Some(1), Some(length)]) => {
+            IDENTIFYING_LENGTH_MIN <= *length
+        }
+        _ => false,
+    }
 }

@@ -24,6 +24,23 @@ pub(crate) fn bind(query: &str, path: &SearchPath) -> Result<String, SqlError> {
     edit_tables(query, |statement| qualify(statement, path))
 }
 
+/// Returns a view's query as a session with this search path would have to write it.
+pub(crate) fn for_path(view: &ViewDefinition, path: &SearchPath) -> String {
+    let is_found = |name: &String| path.find(name).is_ok_and(|found| found == *name);
+    if view.reads.iter().all(is_found) {
+        return view.query.clone();
+    }
+    let edited = edit_tables(&view.query, |statement| {
+        for_each_table(statement, &mut |mut used| {
+            if let Some(table) = table_named(used.name).filter(|table| !is_found(table)) {
+                used.refer_to(&table);
+            }
+            Ok(())
+        })
+    });
+    edited.unwrap_or_else(|_| view.query.clone())
+}
+
 /// Returns the query that reads the table `to` in place of `from`. Both are catalog names.
 pub(crate) fn redirect(query: &str, from: &str, to: &str) -> Result<String, SqlError> {
     let (_, name) = split_table_name(from);

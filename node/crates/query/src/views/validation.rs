@@ -155,6 +155,10 @@ pub(crate) fn ordered_windows(plan: &LogicalPlan, one_group: bool) -> Result<(),
             return Ok(TreeNodeRecursion::Continue);
         }
         node.visit_expressions(|expr| {
+            // The `LIMIT` of a correlated subquery takes the first rows by all their columns.
+            if matches!(expr, Expr::Alias(alias) if alias.name.starts_with("row#")) {
+                return Ok(TreeNodeRecursion::Continue);
+            }
             expr.apply(|expr| {
                 if let Expr::WindowFunction(function) = expr
                     && depends_on_unspecified_order(function)

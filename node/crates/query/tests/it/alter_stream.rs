@@ -122,7 +122,7 @@ async fn a_refused_statement_changes_nothing() {
         ("ADD n INT, ADD a INT", InvalidArgument, "\"a\" exists already"),
         ("ADD _offset INT", InvalidArgument, "reserved"),
         ("ADD n TIMESTAMPTZ NOT NULL DEFAULT now()", InvalidArgument, "constant default"),
-        ("ADD PRIMARY KEY (k)", Unsupported, "only constraint"),
+        ("ADD PRIMARY KEY (k)", Unsupported, "ALTER TABLE copies it"),
         ("DROP k", InvalidArgument, "partition key"),
         ("DROP at", InvalidArgument, "event time"),
         ("DROP COLUMN nope", NotFound, "\"nope\" does not exist"),
@@ -133,7 +133,7 @@ async fn a_refused_statement_changes_nothing() {
         ("ALTER k TYPE DOUBLE PRECISION", InvalidArgument, "other partitions"),
         ("ALTER a SET NOT NULL", Unsupported, "may have nulls"),
         ("ALTER a DROP EXPRESSION", InvalidArgument, "not generated"),
-        ("SET (partitions = 4)", InvalidArgument, "not an option that can be altered"),
+        ("SET (survive = 'zone')", InvalidArgument, "not an option that can be altered"),
         ("SET (retention = 'soon')", InvalidArgument, "not a valid duration"),
         ("RENAME TO s", AlreadyExists, "exists already"),
     ] {
@@ -239,7 +239,7 @@ async fn a_change_that_would_break_a_view_is_refused_with_its_name() {
              CREATE VIEW unrelated AS SELECT k AS x, k AS b FROM s",
         )
         .await;
-    for action in ["DROP a", "ALTER a TYPE BIGINT", "RENAME a TO c, DROP c"] {
+    for action in ["DROP a", "RENAME a TO c, DROP c"] {
         let sql = format!("ALTER STREAM s {action}");
         world.assert_fails(&sql, InvalidArgument, "view \"positive\", view \"sums\";").await;
     }

@@ -308,9 +308,10 @@ impl<'a> Case<'a> {
         if !self.create_view(sql).await {
             return false;
         }
-        let sharded = format!("CREATE MATERIALIZED VIEW sharded WITH (shards = 3) AS {query}");
+        let shards = 1 + query.len() % 5;
+        let sharded =
+            format!("CREATE MATERIALIZED VIEW sharded WITH (shards = {shards}) AS {query}");
         let has_shards = match self.world.run(&sharded).await {
-            Err(error) if error.to_string().contains("shards need a key") => false,
             Err(error) if error.to_string().contains("shards cannot use now()") => false,
             outcome => outcome.map(|_| true).unwrap_or_else(|error| panic!("{error}\n{sharded}")),
         };

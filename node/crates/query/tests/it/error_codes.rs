@@ -27,7 +27,7 @@ const CASES: &[(&str, &str, Option<usize>)] = &[
     ("SELECT s::timestamp FROM t", "22007", None),
     ("SELECT make_date(2024, 13, 1)", "22008", None),
     ("SELECT s ~ '(' FROM t", "2201B", None),
-    ("INSERT INTO t (id, s) VALUES (1, 'x')", "23505", Some(13)),
+    ("INSERT INTO t (id, s) VALUES (1, 'x')", "23505", None),
     ("INSERT INTO t (id, s) VALUES (2, NULL)", "23502", Some(20)),
     (
         "INSERT INTO t (id, s) VALUES (3, 'x'), (3, 'y') ON CONFLICT (id) DO UPDATE SET s = 'z'",

@@ -58,7 +58,7 @@ async fn an_invalid_insert_appends_nothing() {
         "INSERT INTO t (b) VALUES ('x')",
         "INSERT INTO t VALUES (70000, 'x')",
         "INSERT INTO t VALUES ('word', 'x')",
-        "INSERT INTO t VALUES (1)",
+        "INSERT INTO t (a, b) VALUES (1)",
         "INSERT INTO t VALUES (1, 'x', 2)",
         "INSERT INTO t (a, nope) VALUES (1, 'x')",
         "INSERT INTO t (a, a) VALUES (1, 2)",

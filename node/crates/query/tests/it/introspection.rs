@@ -30,8 +30,8 @@ async fn tools_find_streams_columns_and_types() {
             "1009\n",
         ),
         (
-            "SELECT count(*) FROM pg_catalog.pg_get_keywords() WHERE word <> ALL ('{a}'::text[])",
-            "0\n",
+            "SELECT min(word) FROM pg_catalog.pg_get_keywords() WHERE word <> ALL ('{all}'::text[])",
+            "analyse\n",
         ),
         (
             "SELECT relname, pg_total_relation_size(oid) FROM pg_class WHERE relnamespace = 2200",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use alluvium_core::ids::Index;
 use alluvium_core::meta::access::caller::Caller;
@@ -38,7 +39,7 @@ const PLANNED: [&str; 4] = [
     "SELECT a FROM t WHERE id = # AND kind = 'x' AND a = ?",
     "SELECT a FROM t WHERE id = # AND kind = 'x' LIMIT 0",
     "UPDATE t SET b = ? WHERE id = #",
-    "INSERT INTO t (id, kind, a) VALUES (#, 'x', ?) ON CONFLICT DO NOTHING",
+    "INSERT INTO t (id, kind, a) VALUES (#, lower('X'), ?) ON CONFLICT DO NOTHING",
 ];
 
 const VALUES: [&str; 8] = ["0", "1", "-5", "70", "2147483647", "-2147483648", "3000000000", "NULL"];
@@ -163,6 +164,31 @@ async fn concurrent_increments_add_up_without_a_step_of_the_copy() {
     world.host.disable_transactions();
     join_all((0..8).map(|_| world.csv(INCREMENT))).await;
     assert_eq!(world.rows(SELECT).await, "17\n");
+}
+
+#[tokio::test]
+async fn a_statement_outlasts_the_removal_of_the_copy_that_it_reads() {
+    let world = with_table().await;
+    let dataflows = world.engine.host().dataflows().unwrap();
+    for query in [SELECT, "SELECT sum(a) FROM t", "SELECT count(*) FROM t, history"] {
+        let expected = world.rows(query).await;
+        let (view, shard) = dataflows.copies()[0];
+        let copy = dataflows.copy(view, shard);
+
+        // The removal has stopped the copy when it waits for this lock.
+        let scratch = copy.scratch.write().await;
+        let rows = world.rows(query);
+        let read = async move {
+            // The statement may wait for the removal, and must not fail meanwhile.
+            let mut rows = Box::pin(rows);
+            let early = tokio::time::timeout(Duration::from_millis(200), &mut rows).await;
+            drop(scratch);
+            if let Ok(rows) = early { rows } else { rows.await }
+        };
+        let (removed, rows) = tokio::join!(dataflows.remove(view, shard), read);
+        removed.unwrap();
+        assert_eq!(rows, expected, "{query}");
+    }
 }
 
 #[tokio::test]

@@ -124,16 +124,16 @@ async fn create_on_a_schema_allows_nothing_but_creating_in_it() {
 async fn what_a_stream_cannot_provide_is_refused() {
     let world = shop().await;
     for (sql, expected) in [
-        ("CREATE TABLE t (a INT, CONSTRAINT c UNIQUE (a))", "UNIQUE is not supported"),
-        ("CREATE TABLE t (a INT, CHECK (a > 0))", "CHECK is not supported"),
-        ("CREATE TABLE t (a INT, FOREIGN KEY (a) REFERENCES orders)", "REFERENCES is not"),
-        ("CREATE MATERIALIZED VIEW v AS TABLE orders WITH NO DATA", "always current"),
+        ("CREATE TABLE t (a INT, CONSTRAINT c UNIQUE (a))", "only if it has a PRIMARY KEY"),
+        ("CREATE TABLE t (a INT, FOREIGN KEY (a) REFERENCES orders)", "add NOT ENFORCED"),
+        ("REFRESH MATERIALIZED VIEW v WITH NO DATA", "always current"),
         ("GRANT USAGE ON SCHEMA shop TO operator", "every role may use every schema"),
     ] {
         world.assert_fails(sql, Unsupported, expected).await;
     }
     world.assert_fails("DROP SCHEMA public CASCADE", InvalidArgument, "built in").await;
     world.assert_fails("CREATE INDEX ON orders (nope)", NotFound, "column \"nope\"").await;
+    world.run("CREATE INDEX i ON orders (id)").await.unwrap();
     let index = world.run("CREATE INDEX i ON orders (id)").await.unwrap();
     assert!(index.notices[0].starts_with("no index was built"), "{index:?}");
 }

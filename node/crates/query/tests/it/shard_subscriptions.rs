@@ -1,4 +1,4 @@
-//! Subscriptions to a view whose shards advance separately. Nothing advances by itself here.
+//! Subscriptions to a view with shards. Nothing advances by itself here.
 
 use alluvium_dataflow::feed::Update;
 use alluvium_query::Followed;
@@ -23,10 +23,10 @@ async fn follow(world: &World) -> Followed {
     world.engine.follow(&world.engine.stored("v").unwrap().unwrap()).await.unwrap()
 }
 
-async fn add_one_to_each_and_advance(world: &World, shard: u32) {
+async fn add_one_to_each_and_advance(world: &World) {
     world.script("INSERT INTO s SELECT * FROM generate_series(1, 12)").await;
     let view = world.host.views()["v"].current.clone();
-    world.engine.maintain(&view, shard).await.unwrap();
+    world.engine.maintain(&view, 0).await.unwrap();
 }
 
 /// Returns the weight of each count in the changes up to the latest frontier.
@@ -53,9 +53,9 @@ async fn changes(world: &World, followed: &mut Followed) -> [i64; 4] {
 async fn one_shard_that_advances_brings_the_changes_of_all() {
     let world = counts().await;
     let mut first = follow(&world).await;
-    add_one_to_each_and_advance(&world, 2).await;
+    add_one_to_each_and_advance(&world).await;
     assert_eq!(changes(&world, &mut first).await, [0, -12, 12, 0]);
-    add_one_to_each_and_advance(&world, 0).await;
+    add_one_to_each_and_advance(&world).await;
     let mut second = follow(&world).await;
     assert_eq!(changes(&world, &mut first).await, [0, 0, -12, 12]);
 

@@ -244,7 +244,7 @@ fn bytes_of(words: &str) -> Bytes {
 
 /// Returns a plan of version 2, whose query and only part are `node`.
 pub fn with_parts(node: &str, kept: u32, reading: &str) -> Bytes {
-    let parts = format!("#1 {node} +0 +1 =7 ={kept} {reading} #1 count(*)");
+    let parts = format!("#1 {node} +1 =7 ={kept} {reading} #1 count(*)");
     let starts = "#1 =4 #1 #0 =20";
     let cut = "#41 +2 =0 =0 =0 #0 #0 #0 #0";
     bytes_of(&format!("+2 #0 #0 {node} #0 {parts} {starts} {cut}"))

@@ -93,7 +93,7 @@ async fn a_statement_that_fails_on_one_row_changes_none() {
     for sql in [
         "UPDATE accounts SET balance = 100 / (balance - 20)",
         "UPDATE accounts SET owner = nullif(owner, 'cy') || '!'",
-        "UPDATE accounts SET id = id + 10",
+        "UPDATE accounts SET id = 10 + id % 2",
         "UPDATE accounts SET missing = 1",
         "UPDATE accounts SET _deleted = true",
         "DELETE FROM accounts RETURNING missing",
@@ -113,7 +113,7 @@ async fn definitions_without_a_usable_key_are_refused() {
     world.assert_fails("CREATE TABLE t (a INT, PRIMARY KEY (b))", NotFound, "\"b\"").await;
     let expiring = "CREATE TABLE t (a INT PRIMARY KEY) WITH (retention = '1 day')";
     world.assert_fails(expiring, InvalidArgument, "retention").await;
-    world.csv("CREATE STREAM s (a INT)").await;
+    world.csv("CREATE STREAM s (a INT) WITH (retention = '1 day')").await;
     world.assert_fails("UPDATE s SET a = 1", Unsupported, "PRIMARY KEY").await;
 }
 

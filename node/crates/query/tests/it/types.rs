@@ -29,7 +29,7 @@ async fn types_have_their_postgresql_names() {
         ("TIMESTAMP(3)", "TIMESTAMP"),
         ("TIMESTAMP WITH TIME ZONE", "TIMESTAMPTZ"),
         ("TIMESTAMP WITHOUT TIME ZONE", "TIMESTAMP"),
-        ("JSONB", "JSON"),
+        ("JSONB", "JSONB"),
         ("INTERVAL", "INTERVAL"),
         ("INT[]", "INTEGER[]"),
         ("TEXT[][]", "TEXT[][]"),

@@ -205,17 +205,6 @@ const REFUSED: &[(&str, &str)] = &[
          producer write the value into the event",
     ),
     (
-        "SELECT shop, array_agg(item) AS items FROM sales GROUP BY shop",
-        "array_agg keeps every value, so its state is unbounded: use first_value and last_value \
-         for the first and last values, approx_top_k for the most frequent, or count(DISTINCT …) \
-         or approx_distinct for their number",
-    ),
-    (
-        "SELECT shop, median(amount) AS m FROM sales GROUP BY shop",
-        "median keeps every value, so its state is unbounded: use approx_median, whose relative \
-         error is bounded",
-    ),
-    (
         "SELECT shop, last_value(item) AS last FROM sales GROUP BY shop",
         "last_value without ORDER BY depends on the arrival order of events: write last_value(x \
          ORDER BY …), with columns that uniquely order the events",
@@ -225,11 +214,6 @@ const REFUSED: &[(&str, &str)] = &[
         "a LIMIT without ORDER BY selects arbitrary rows, so the view would not be deterministic: \
          add an ORDER BY with columns that uniquely order the rows, or apply the LIMIT when you \
          read the view",
-    ),
-    (
-        "SELECT shop, item, count(*) AS n FROM sales GROUP BY ROLLUP (shop, item)",
-        "GROUPING SETS, ROLLUP and CUBE are not maintained: maintain the finest groups in a \
-         materialized view, and roll them up when you read it",
     ),
 ];
 

@@ -17,17 +17,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use alluvium_base::metrics::ReplicationMetrics;
+use alluvium_core::comment::Comments;
 use alluvium_core::foreign::{ForeignCatalog, ForeignObject};
-use alluvium_core::ids::{GroupId, NodeId, ProducerId, StreamId, ViewId};
+use alluvium_core::growth::Routing;
+use alluvium_core::ids::{GroupId, NodeId, Offset, ProducerId, StreamId, ViewId};
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::holds::Holds;
+use alluvium_core::meta::rounds::Runs;
 use alluvium_core::meta::runners::runner;
+use alluvium_core::meta::sessions::Sessions;
 use alluvium_core::meta::shard_placement::ShardPlacement;
+use alluvium_core::meta::table_placement::TablePlacement;
 use alluvium_core::meta::version::SPREAD_LINKS;
 use alluvium_core::meta::view_placement::ViewPlacement;
 use alluvium_core::meta::{Deletions, Revision, TierCatalog};
 use alluvium_core::meta::{DroppedStream, Member, MemberState, Meta, Placement, SchemaCatalog};
 use alluvium_core::replica::Sites;
+use alluvium_core::sequence::Sequences;
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::Survive;
 use alluvium_core::view::View;
 use arc_swap::ArcSwap;
@@ -65,8 +72,14 @@ pub struct ClusterSnapshot {
     pub deletions: Deletions,
     /// The schema version of each stream that has deleted events.
     pub versions_with_deletions: BTreeMap<StreamId, u32>,
+    /// The sessions that have advisory locks or temporary tables.
+    pub sessions: Arc<Sessions>,
     /// The created schemas.
     pub schemas: SchemaCatalog,
+    /// The sequences. A draw is not published, so their values are outdated.
+    pub sequences: Arc<Sequences>,
+    /// The comments.
+    pub comments: Arc<Comments>,
     /// The secrets, servers, foreign tables, sources and sinks.
     pub foreign: ForeignCatalog,
     /// The files in tiered storage.
@@ -75,6 +88,10 @@ pub struct ClusterSnapshot {
     pub holds: Arc<Holds>,
     /// The holders of the views without shards.
     pub view_placement: ViewPlacement,
+    /// The holders of the rows of tables.
+    pub table_placement: TablePlacement,
+    /// The offsets that reads must reach in the partitions of streams that have grown.
+    pub growth_floors: BTreeMap<GroupId, Offset>,
     /// The homes of the shards of views.
     pub shard_placement: Arc<ShardPlacement>,
 }
@@ -96,7 +113,11 @@ pub struct Cluster {
     /// Nodes to which the link is broken.
     unlinked: RwLock<BTreeSet<NodeId>>,
     heard_deletion: AtomicU64,
+    /// The routing that each partition which has split has last reported.
+    heard_routings: RwLock<BTreeMap<GroupId, Routing>>,
     changed: watch::Sender<u64>,
+    /// The rounds of shards. They change too often to be part of the snapshot.
+    runs: watch::Sender<Arc<Runs>>,
     metrics: ReplicationMetrics,
     clock: NodeClock,
 }
@@ -117,7 +138,10 @@ impl ClusterSnapshot {
     pub fn of(meta: &Meta) -> ClusterSnapshot {
         let (members, placements) = (meta.members().clone(), meta.placements().clone());
         let mut learners = BTreeMap::new();
+        let mut growth_floors = BTreeMap::new();
         for stream in meta.stored_streams() {
+            let floor_of = |(number, group)| Some((group, stream.definition.growth_floor(number)?));
+            growth_floors.extend(stream.partitions().filter_map(floor_of));
             let placed = stream.groups.iter().filter_map(|group| placements.get_key_value(group));
             let all = placed.map(|(group, it)| (*group, it.learners(&stream.definition, &members)));
             learners.extend(all.filter(|(_, nodes)| !nodes.is_empty()));
@@ -137,11 +161,16 @@ impl ClusterSnapshot {
             dropped: meta.dropped_streams().values().cloned().collect(),
             deletions: meta.deletions().clone(),
             versions_with_deletions: with_deletions.map(|(id, it)| (id, it.version())).collect(),
+            sessions: meta.sessions().clone(),
             schemas: meta.schemas().clone(),
+            sequences: meta.sequences().clone(),
+            comments: meta.comments().clone(),
             foreign: meta.foreign().clone(),
             tier: meta.tier().clone(),
             holds: meta.holds().clone(),
             view_placement: meta.view_placement(),
+            table_placement: meta.table_placement(),
+            growth_floors,
             shard_placement: Arc::clone(meta.shard_placement()),
         }
     }
@@ -161,7 +190,9 @@ impl Cluster {
             known: ArcSwap::default(),
             owners: RwLock::default(),
             heard_deletion: AtomicU64::new(0),
+            heard_routings: RwLock::default(),
             changed: watch::Sender::new(0),
+            runs: watch::Sender::default(),
             metrics: ReplicationMetrics::default(),
             clock: NodeClock::new(me),
         }
@@ -205,11 +236,38 @@ impl Cluster {
         self.changed.send_modify(|count| *count += 1);
     }
 
+    /// Follows the rounds of the views with stages.
+    pub fn runs(&self) -> watch::Receiver<Arc<Runs>> {
+        self.runs.subscribe()
+    }
+
+    /// Replaces the rounds. Only the meta group's actor calls this.
+    pub fn publish_runs(&self, runs: &Arc<Runs>) {
+        self.runs.send_if_modified(|known| {
+            !Arc::ptr_eq(&std::mem::replace(known, Arc::clone(runs)), runs)
+        });
+    }
+
     /// Records that this node can read rows which follow the deletion with this number.
     pub fn hear_deletion(&self, serial: u64) {
         if self.heard_deletion() < serial {
             self.heard_deletion.fetch_max(serial, Ordering::SeqCst);
         }
+    }
+
+    /// Records the routing of a partition that is being read.
+    pub fn hear_routing(&self, group: GroupId, routing: Routing) {
+        if self.heard_routing(&[group]) < routing {
+            let mut heard = self.heard_routings.write();
+            let known = heard.entry(group).or_default();
+            *known = routing.max(*known);
+        }
+    }
+
+    /// Returns the newest routing that one of these partitions has reported.
+    pub fn heard_routing(&self, groups: &[GroupId]) -> Routing {
+        let heard = self.heard_routings.read();
+        groups.iter().filter_map(|group| heard.get(group).copied()).max().unwrap_or_default()
     }
 
     /// Returns the highest number that [`Cluster::hear_deletion`] has recorded.
@@ -313,20 +371,26 @@ impl Cluster {
     /// only this one.
     pub fn shard_holders(&self, view: &View, shard: u32) -> Vec<NodeId> {
         let Some(sharding) = view.definition.options.sharding else {
-            return self.copy_holders(view.id);
+            return self.copy_holders(view.id, shard);
         };
         let known = self.known.load();
         let is_alive = |member: &Member| member.alive && !self.is_stopping(member.node);
         known.shard_placement.holders((view.id, shard), sharding, &known.members, &is_alive)
     }
 
-    /// Returns the live holders of a view without shards: this node, and then the nearest.
-    fn copy_holders(&self, view: ViewId) -> Vec<NodeId> {
+    /// Returns the live holders of a slice or of a view without shards: this node, and then the
+    /// nearest.
+    fn copy_holders(&self, view: ViewId, shard: u32) -> Vec<NodeId> {
         let known = self.known.load();
-        let Some(placed) = known.view_placement.holders(view) else { return vec![self.me] };
+        let placed = if view.is_table() {
+            known.table_placement.holders(view, Slice::of_shard(shard))
+        } else {
+            known.view_placement.holders(view)
+        };
+        let Some(placed) = placed else { return vec![self.me] };
         let mut nodes = placed.to_vec();
         // Readers that are equally near begin at different holders.
-        nodes.rotate_left((self.me.0 % placed.len() as u64) as usize);
+        nodes.rotate_left((self.me.0 % placed.len().max(1) as u64) as usize);
         nodes.retain(|node| *node == self.me || known.members[node].alive);
         let locality = |node: &NodeId| known.members.get(node).map(|member| &member.locality);
         nodes.sort_by_cached_key(|node| {

@@ -17,6 +17,7 @@ use alluvium_base::trace;
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::partition::PartOutcome;
 use alluvium_core::stream::Frontier;
+use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::rows::{self, InvalidRows};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
@@ -134,22 +135,20 @@ impl Driver {
         };
         self.metrics.append_received(rows.num_rows() as u64, rows::own_bytes(&rows) as u64);
         let definition = &self.stream.stream.definition;
-        let partitions = rows::partitions_of(definition, &rows, self.stream.next_turn());
+        let mut partitions = rows::partitions_of(definition, &rows, self.stream.next_turn());
         let rows = self.stream.layout.to_stored(rows);
-        let mut answers = Vec::new();
-        for (number, rows) in rows::split_by_partition(definition, &rows, &partitions) {
-            let (reply, answer) = oneshot::channel();
-            let handle = &self.stream.partitions[number.0 as usize];
-            let span = trace::part(&batch, number);
-            let sent = handle.append(part_message(None, Some(rows), &permit, reply, span));
-            answers.push((number, sent.map(|()| answer)));
-        }
-        let mut placed: Vec<Option<PartOffsets>> = vec![None; self.stream.partitions.len()];
-        for (number, answer) in answers {
-            placed[number.0 as usize] = Some(match answer {
-                Ok(answer) => offsets(answer.await.unwrap_or(Err(AppendError::Lost))),
-                Err(error) => Err(error),
-            });
+        let mut parts = rows::split_by_partition(definition, &rows, &partitions);
+        let mut placed = Vec::new();
+        let mut served = Arc::clone(&self.stream);
+        loop {
+            send(&served, parts, &permit, &batch, &mut placed).await;
+            if !placed.iter().any(|part| is_split(part.as_ref())) {
+                break;
+            }
+            let Ok(present) = Box::pin(served.rerouted()).await else { break };
+            served = present;
+            let grown = definition.partitioned_like(&served.stream.definition);
+            parts = reroute(&grown, &rows, &mut partitions, &mut placed);
         }
         let (stream, now) = (&self.stream.stream, self.stream.cluster_time());
         // Only a batch with expired events is examined sender by sender.
@@ -198,6 +197,57 @@ impl Driver {
         let Decoded { batches, senders, .. } = decoded;
         (!senders.is_empty()).then(|| (rows::concat(log, &batches), senders, permit))
     }
+}
+
+/// Appends parts, and records their outcomes by partition.
+async fn send(
+    served: &ServedStream,
+    parts: Vec<(PartitionNumber, RecordBatch)>,
+    permit: &Permit,
+    batch: &Span,
+    placed: &mut Vec<Option<PartOffsets>>,
+) {
+    let routing = served.stream.definition.routing();
+    let mut answers = Vec::new();
+    for (number, rows) in parts {
+        let (reply, answer) = oneshot::channel();
+        let handle = &served.partitions[number.0 as usize];
+        let span = trace::part(batch, number);
+        let sent = handle.append(part_message(routing, None, Some(rows), permit, reply, span));
+        answers.push((number, sent.map(|()| answer)));
+    }
+    placed.resize(served.partitions.len(), None);
+    for (number, answer) in answers {
+        placed[number.0 as usize] = Some(match answer {
+            Ok(answer) => offsets(answer.await.unwrap_or(Err(AppendError::Lost))),
+            Err(error) => Err(error),
+        });
+    }
+}
+
+fn is_split(outcome: Option<&PartOffsets>) -> bool {
+    matches!(outcome, Some(Err(AppendError::Split)))
+}
+
+/// Gives the rows that were refused after a split their new partitions, and returns their parts.
+fn reroute(
+    grown: &StreamDefinition,
+    rows: &RecordBatch,
+    partitions: &mut [PartitionNumber],
+    placed: &mut [Option<PartOffsets>],
+) -> Vec<(PartitionNumber, RecordBatch)> {
+    let routed = rows::partitions_of(grown, rows, partitions[0].0);
+    for (partition, new) in partitions.iter_mut().zip(routed) {
+        if is_split(placed[partition.0 as usize].as_ref()) {
+            *partition = new;
+        }
+    }
+    for outcome in placed.iter_mut().filter(|outcome| is_split(outcome.as_ref())) {
+        *outcome = None;
+    }
+    let mut parts = rows::split_by_partition(grown, rows, partitions);
+    parts.retain(|(number, _)| placed.get(number.0 as usize).is_none_or(Option::is_none));
+    parts
 }
 
 impl Drop for Driver {

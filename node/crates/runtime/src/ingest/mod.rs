@@ -11,7 +11,9 @@ mod expired;
 mod local;
 mod parts;
 mod quota;
+mod rerouting;
 pub mod streams;
+mod succession;
 #[cfg(test)]
 mod tests;
 
@@ -33,7 +35,9 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use self::batcher::SmallAppend;
 use self::parts::{part_message, turn, with_empty_parts};
 use self::quota::RateLimiters;
+use self::rerouting::{Parts, Placement};
 use self::streams::ServedStream;
+use self::succession::Ticket;
 use crate::cluster::Cluster;
 use crate::error::AppendError;
 use crate::partition::Permit;
@@ -106,6 +110,8 @@ pub struct PendingAppend {
     event_count: u64,
     notice: Option<String>,
     parts: Vec<PendingPart>,
+    placement: Placement,
+    ticket: Ticket,
     permit: Permit,
 }
 
@@ -116,14 +122,15 @@ pub struct Split {
     stamp: Option<ProducerSequence>,
     event_count: u64,
     notice: Option<String>,
-    parts: Vec<(PartitionNumber, Option<RecordBatch>)>,
+    parts: Parts,
+    placement: Placement,
 }
 
 /// A part that was dispatched to one partition.
 #[derive(Debug)]
 struct PendingPart {
     partition: PartitionNumber,
-    /// Retained only if the part may be resent, which requires a producer sequence.
+    /// Retained in case the part must be sent again.
     rows: Option<RecordBatch>,
     answer: oneshot::Receiver<Result<PartOutcome, AppendError>>,
 }
@@ -251,6 +258,7 @@ impl Ingest {
         let mut split = self.split_at_turn(stream, stamp, batch, partition.0);
         if split.stream.stream.definition.partition_by.is_empty() {
             split.parts.retain(|(number, _)| *number == partition);
+            split.placement = Placement::Chosen;
         }
         split
     }
@@ -262,12 +270,38 @@ impl Ingest {
         (stream, planned): (Arc<ServedStream>, &Stream),
         partition: PartitionNumber,
         batch: RecordBatch,
-    ) -> Split {
+    ) -> Result<Split, AppendError> {
+        if planned.definition.routing() != stream.stream.definition.routing() {
+            return Err(AppendError::Split);
+        }
         let event_count = batch.num_rows() as u64;
         self.metrics.append_received(event_count, rows::own_bytes(&batch) as u64);
         let parts =
             vec![(partition, Some(Layout::new(&planned.definition.schema).to_stored(batch)))];
-        Split { stream, stamp: None, event_count, notice: None, parts }
+        Ok(Split {
+            stream,
+            stamp: None,
+            event_count,
+            notice: None,
+            parts,
+            placement: Placement::Fixed,
+        })
+    }
+
+    /// Like [`Ingest::split`]. In a stream without a key, batches with one `number` go where the
+    /// events of one key would.
+    pub fn split_numbered(
+        &self,
+        stream: Arc<ServedStream>,
+        stamp: Option<ProducerSequence>,
+        batch: RecordBatch,
+        number: u32,
+    ) -> Split {
+        let turn = stream.stream.definition.partition_of_turn(number.into()).0;
+        Split {
+            placement: Placement::Routed(Some(number)),
+            ..self.split_at_turn(stream, stamp, batch, turn)
+        }
     }
 
     /// `turn` selects the partition if the stream has no key.
@@ -284,7 +318,7 @@ impl Ingest {
         let batch = stream.layout.to_stored(batch);
         let split = rows::split(&stream.stream.definition, &batch, turn);
         let parts = with_empty_parts(split, &stream, stamp.as_ref());
-        Split { stream, stamp, event_count, notice, parts }
+        Split { stream, stamp, event_count, notice, parts, placement: Placement::Routed(None) }
     }
 }
 
@@ -292,21 +326,23 @@ impl Split {
     /// Dispatches the parts in call order. The ack is awaited separately, so that a producer can
     /// pipeline its batches.
     pub fn hand_over(self, permit: Permit) -> Result<PendingAppend, AppendError> {
-        let Split { stream, stamp, event_count, notice, parts: split } = self;
+        let Split { stream, stamp, event_count, notice, parts: split, placement } = self;
+        let routing = stream.stream.definition.routing();
+        let ticket = stream.ticket();
         let (batch, mut parts) = (trace::current(), Vec::with_capacity(split.len()));
         // Encode all parts before sending the first, so that they share an fsync.
         let mut messages = Vec::with_capacity(split.len());
         for (partition, rows) in split {
             let (reply, answer) = oneshot::channel();
-            parts.push(PendingPart { partition, rows: stamp.and_then(|_| rows.clone()), answer });
+            parts.push(PendingPart { partition, rows: rows.clone(), answer });
             let span = trace::part(&batch, partition);
-            messages.push(part_message(stamp, rows, &permit, reply, span));
+            messages.push(part_message(routing, stamp, rows, &permit, reply, span));
         }
         for (place, (part, message)) in parts.iter().zip(messages).enumerate() {
             let handed_over = stream.partitions[part.partition.0 as usize].append(message);
             handed_over.map_err(|error| batch_error(error, stamp, 0 < place))?;
         }
-        Ok(PendingAppend { stream, stamp, event_count, notice, parts, permit })
+        Ok(PendingAppend { stream, stamp, event_count, notice, parts, placement, ticket, permit })
     }
 }
 
@@ -318,7 +354,7 @@ impl PendingAppend {
     /// owner, and is rejected as out of sequence. Once all its predecessors are acknowledged that
     /// rejection is known to be premature, and the part is resent once.
     pub async fn acknowledged(
-        self,
+        mut self,
         before: Option<&ProducerSequence>,
     ) -> Result<AppendAck, AppendError> {
         let follows = self.stamp.as_ref().zip(before).is_some_and(|(it, before)| {
@@ -330,16 +366,58 @@ impl PendingAppend {
             duplicate: !self.parts.is_empty(),
             event_count: self.event_count,
             dead_letter_count: 0,
-            notices: Vec::from_iter(self.notice),
+            notices: Vec::from_iter(self.notice.take()),
         };
-        let (mut failure, mut may_be_appended) = (None, false);
-        for PendingPart { partition, rows, answer } in self.parts {
+        let encoded = Arc::clone(&self.stream.stream);
+        loop {
+            let refused = self.gather(&mut ack, follows).await?;
+            if refused.is_empty() {
+                ack.partitions.sort_unstable_by_key(|part| part.partition);
+                return Ok(ack);
+            }
+            let rerouted = Box::pin(self.reroute(refused, &encoded)).await;
+            self = rerouted
+                .map_err(|error| batch_error(error, self.stamp, !ack.partitions.is_empty()))?;
+        }
+    }
+
+    /// Dispatches parts again, once the split for which they were refused is in the catalog.
+    async fn reroute(
+        &self,
+        mut parts: Parts,
+        encoded: &Stream,
+    ) -> Result<PendingAppend, AppendError> {
+        let PendingAppend { stamp, event_count, placement, .. } = *self;
+        let stream = self.stream.rerouted().await?;
+        self.ticket.await_turn().await?;
+        if let Placement::Routed(number) = placement {
+            parts = rerouting::divide(
+                parts,
+                stamp.as_ref(),
+                number,
+                &encoded.definition,
+                &self.stream,
+                &stream,
+            );
+        }
+        Split { stream, stamp, event_count, notice: None, parts, placement }
+            .hand_over(Arc::clone(&self.permit))
+    }
+
+    /// Adds the responses of the partitions to `ack`. Returns the parts that must be routed again.
+    async fn gather(&mut self, ack: &mut AppendAck, follows: bool) -> Result<Parts, AppendError> {
+        let routing = self.stream.stream.definition.routing();
+        let mut refused = Parts::new();
+        let mut failure = None;
+        let mut may_be_appended = !ack.partitions.is_empty();
+        for PendingPart { partition, rows, answer } in std::mem::take(&mut self.parts) {
             // A stopped partition drops its reply channels, which leaves the outcome unknown.
             let mut outcome = answer.await.unwrap_or(Err(AppendError::Lost));
             if follows && matches!(outcome, Ok(PartOutcome::OutOfSequence { .. })) {
                 let (reply, answer) = oneshot::channel();
                 let span = trace::part(&trace::current(), partition);
-                let again = part_message(self.stamp, rows, &self.permit, reply, span);
+                let again =
+                    part_message(routing, self.stamp, rows.clone(), &self.permit, reply, span);
                 outcome = match self.stream.partitions[partition.0 as usize].append(again) {
                     Ok(()) => answer.await.unwrap_or(Err(AppendError::Lost)),
                     Err(error) => Err(error),
@@ -354,6 +432,9 @@ impl PendingAppend {
                     ack.partitions.push(part);
                     may_be_appended = true;
                 }
+                Err(AppendError::Split) if self.placement != Placement::Fixed => {
+                    refused.push((partition, rows))
+                }
                 Err(error) => {
                     may_be_appended |= matches!(error, AppendError::Lost);
                     failure.get_or_insert(error);
@@ -362,7 +443,7 @@ impl PendingAppend {
         }
         match failure {
             Some(error) => Err(batch_error(error, self.stamp, may_be_appended)),
-            None => Ok(ack),
+            None => Ok(refused),
         }
     }
 

@@ -1,5 +1,6 @@
 //! Selects the partitions that receive a batch and builds their parts.
 
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::partition::{Part, ProducerSequence};
 use alluvium_formats::rows;
@@ -15,9 +16,7 @@ use crate::partition::{Append, Permit};
 /// part for that sequence, and the rows would be dropped as a duplicate or appended twice.
 pub(super) fn turn(stream: &ServedStream, stamp: Option<&ProducerSequence>) -> u32 {
     let Some(stamp) = stamp else { return stream.next_turn() };
-    let partitions = u64::from(stream.stream.definition.partitions);
-    let turn = stamp.producer.0.wrapping_add(stamp.sequence.0) % partitions;
-    u32::try_from(turn).expect("partitions are counted by u32")
+    stream.stream.definition.partition_of_turn(stamp.producer.0.wrapping_add(stamp.sequence.0)).0
 }
 
 /// Like [`turn`], but prefers a partition that this node owns if the batch may go to any.
@@ -27,10 +26,11 @@ pub(super) fn own_turn(stream: &ServedStream, stamp: Option<&ProducerSequence>) 
         return next;
     }
     let is_here = |turn: &u32| {
-        let partition = PartitionNumber(turn % stream.stream.definition.partitions);
+        let partition = PartitionNumber(turn % stream.stream.definition.routed_partitions());
         stream.check_owned_here([partition]).is_ok()
     };
-    let mut turns = (0..stream.stream.definition.partitions).map(|step| next.wrapping_add(step));
+    let mut turns =
+        (0..stream.stream.definition.routed_partitions()).map(|step| next.wrapping_add(step));
     turns.find(is_here).unwrap_or(next)
 }
 
@@ -46,7 +46,7 @@ pub(super) fn with_empty_parts(
         return parts;
     }
     let mut split = split.into_iter().peekable();
-    for (number, _) in stream.stream.partitions() {
+    for number in (0..stream.stream.definition.routed_partitions()).map(PartitionNumber) {
         let rows = split.next_if(|(next, _)| *next == number).map(|(_, rows)| rows);
         parts.push((number, rows));
     }
@@ -55,6 +55,7 @@ pub(super) fn with_empty_parts(
 
 /// Builds the message for one partition. `span` stays open until the partition responds.
 pub(super) fn part_message(
+    routing: Routing,
     stamp: Option<ProducerSequence>,
     rows: Option<RecordBatch>,
     permit: &Permit,
@@ -66,5 +67,5 @@ pub(super) fn part_message(
     let payload = early.map(rows::encode_payload);
     let event_count = u32::try_from(event_count).expect("a batch holds fewer than 2^32 events");
     let part = Part { producer: stamp, event_count };
-    Append { payload, span, ..Append::new(part, rows, permit.clone(), reply) }
+    Append { routing, payload, span, ..Append::new(part, rows, permit.clone(), reply) }
 }

@@ -18,6 +18,7 @@ use arc_swap::ArcSwap;
 use arrow::datatypes::SchemaRef;
 
 use super::AppendBatcher;
+use super::succession::Succession;
 use crate::partition::PartitionHandle;
 
 /// A stream with this node's handles to its partitions.
@@ -35,6 +36,7 @@ pub struct ServedStream {
     pub partitions: Vec<Arc<PartitionHandle>>,
     /// The batcher for small appends.
     pub batcher: AppendBatcher,
+    pub(super) succession: Arc<Succession>,
     turn: AtomicU32,
 }
 
@@ -45,7 +47,16 @@ impl ServedStream {
         let layout = Arc::new(Layout::new(&stream.definition.schema));
         let scan_schema = layout.scan().clone();
         let (batcher, turn) = (AppendBatcher::default(), AtomicU32::new(0));
-        ServedStream { stream, log_schema, scan_schema, layout, partitions, batcher, turn }
+        ServedStream {
+            stream,
+            log_schema,
+            scan_schema,
+            layout,
+            partitions,
+            batcher,
+            succession: Arc::default(),
+            turn,
+        }
     }
 
     /// Returns the time by which the age of its events is measured.
@@ -186,5 +197,6 @@ impl Streams {
         self.stored.store(Arc::new(stored));
         self.served.store(Arc::new(served));
         self.catalog.store(Arc::new(catalog));
+        self.stored.load().values().for_each(ServedStream::announce);
     }
 }

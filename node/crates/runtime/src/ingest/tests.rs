@@ -42,6 +42,8 @@ async fn answered(
     });
     let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
     let pending = PendingAppend {
+        ticket: stream.ticket(),
+        placement: Placement::Routed(None),
         stream: Arc::new(stream),
         stamp,
         event_count: 2,

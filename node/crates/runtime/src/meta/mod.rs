@@ -166,7 +166,10 @@ impl MetaActor {
         let StepResult { applied, replies, fetch, checkpoint_wanted, installed } =
             self.shell.step(input);
         self.checkpoint_wanted |= checkpoint_wanted;
-        let news = !applied.is_empty() || installed.is_some();
+        // Rounds come first, so that whoever sees an erasure also sees its round.
+        self.cluster.publish_runs(self.shell.machine().runs());
+        let news =
+            installed.is_some() || applied.iter().any(|applied| !applied.outcome.is_routine());
         let mut carried = false;
         for applied in applied {
             carried |= self.applied(applied);
@@ -222,6 +225,13 @@ impl MetaActor {
         let mut callers: Vec<ChangeReply> = self.awaited.remove(&index).unwrap_or_default();
         callers.extend(request.and_then(|request| self.waiting.remove(&request)));
         if callers.is_empty() {
+            return false;
+        }
+        if outcome.is_routine() {
+            for caller in callers {
+                // The caller may have gone away.
+                let _ = caller.send(Ok(Changed { index, outcome: outcome.clone() }));
+            }
             return false;
         }
         // The supervisor reads the published state, so publish before reconciling.
@@ -456,6 +466,9 @@ impl Handler<AwaitChange> for MetaActor {
             return;
         }
         match self.outcomes.get(&index).cloned() {
+            Some(outcome) if outcome.is_routine() => {
+                let _ = caller.send(Ok(Changed { index, outcome }));
+            }
             Some(outcome) => self.reconcile_if_ready(Some((Changed { index, outcome }, caller))),
             // The change arrived inside a checkpoint, so its outcome is unknown here.
             None => {

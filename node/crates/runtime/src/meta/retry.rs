@@ -41,7 +41,9 @@ pub(super) fn created_by(meta: &Meta, command: &MetaCommand) -> Option<MetaOutco
     }
     if let MetaCommand::CreateStream { definition, created_at, .. } = command {
         let stream = meta.streams().get(&definition.name)?;
-        let is_own = stream.created_at == *created_at && stream.definition == *definition;
+        let mut definition = definition.clone();
+        definition.schema.declarations_mut().new_sequences.clear();
+        let is_own = stream.created_at == *created_at && stream.definition == definition;
         return is_own.then(|| MetaOutcome::StreamCreated(stream.clone()));
     }
     if let MetaCommand::CreateView { definition, created_at, .. } = command {

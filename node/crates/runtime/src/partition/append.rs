@@ -18,8 +18,9 @@ use std::time::Duration;
 use actix::{Context, Handler, Message};
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::trace;
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{Index, RequestId, Term};
-use alluvium_core::partition::{self, Appended, Command, Part, PartOutcome};
+use alluvium_core::partition::{self, Appended, Part, PartOutcome};
 use alluvium_core::replica::{Input, LogPosition, Reply};
 use alluvium_core::stream::Survive;
 use alluvium_formats::rows;
@@ -41,6 +42,8 @@ pub type Permit = Arc<OwnedSemaphorePermit>;
 pub struct Append {
     /// The producer sequence and the event count.
     pub part: Part,
+    /// The routing of its batch.
+    pub routing: Routing,
     /// The events in their stored layout, or `None` for an empty part.
     pub rows: Option<RecordBatch>,
     /// The encoded events, if they were worth encoding early or arrived encoded.
@@ -88,6 +91,7 @@ impl Append {
             origin,
             since,
             span,
+            routing: Routing::default(),
             held_keys: Vec::new(),
         }
     }
@@ -283,7 +287,7 @@ impl Appends {
     }
 
     /// Takes the parts of the next entry: one large append, or a run of small ones that have the
-    /// same schema version.
+    /// same schema version and routing.
     fn take_entry(&mut self) -> Vec<Append> {
         let (mut taken, mut bytes, mut version) = (Vec::new(), 0, None);
         while let Some(next) = self.pending.front() {
@@ -292,7 +296,9 @@ impl Appends {
             let is_full = taken.len() == JOINED_PARTS_MAX || JOINED_BYTES_MAX < bytes;
             let own = next.rows.as_ref().map(|rows| layout::version_of(rows.schema_ref()));
             let differs = own.is_some_and(|own| *version.get_or_insert(own) != own);
-            if (large || is_full || differs) && !taken.is_empty() {
+            let is_rerouted =
+                taken.last().is_some_and(|last: &Append| last.routing != next.routing);
+            if (large || is_full || differs || is_rerouted) && !taken.is_empty() {
                 break;
             }
             taken.extend(self.pending.pop_front());
@@ -343,6 +349,7 @@ impl PartitionActor {
             }
             return;
         }
+        self.refuse_unchecked();
         let is_due = self.appends.is_due();
         while is_due && self.appends.may_propose() {
             let mut taken = self.appends.take_entry();
@@ -354,6 +361,25 @@ impl PartitionActor {
                 break;
             }
             self.propose_entry(taken, ctx);
+        }
+    }
+
+    /// Refuses the pending parts that were checked before their stream gained a constraint.
+    fn refuse_unchecked(&mut self) {
+        let enforced_from = self.log.layout().enforced_from();
+        if enforced_from == 0 {
+            return;
+        }
+        let is_unchecked =
+            |rows: &RecordBatch| layout::version_of(rows.schema_ref()) < enforced_from;
+        for append in std::mem::take(&mut self.appends.pending) {
+            if append.rows.as_ref().is_some_and(is_unchecked) {
+                let reason = "the stream has just gained a constraint";
+                // The caller may have gone away.
+                let _ = append.reply.send(Err(AppendError::Busy { reason }));
+            } else {
+                self.appends.pending.push_back(append);
+            }
         }
     }
 
@@ -370,7 +396,7 @@ impl PartitionActor {
         };
         let bytes = payload.len();
         let appended_at = self.peers.cluster().clock().now();
-        let append = partition::Append { appended_at, parts, payload };
+        let command = partition::Append { appended_at, parts, payload }.routed(taken[0].routing);
         let request = self.next_request();
         self.shell.follow(trace::log_sync(taken.iter().map(|append| &append.span)));
         let parts = taken.into_iter().map(Some).collect();
@@ -379,7 +405,7 @@ impl PartitionActor {
         let position = LogPosition { index: status.last_index.next(), term: status.term };
         let entry = InFlight { rows, parts, bytes, proposed, position, watched: None };
         self.appends.in_flight.insert(request, entry);
-        self.step(Input::Propose { request, command: Command::Append(append).encode() }, ctx);
+        self.step(Input::Propose { request, command: command.encode() }, ctx);
     }
 
     /// Adds the events of an applied entry to the tail and acknowledges its parts.
@@ -400,11 +426,19 @@ impl PartitionActor {
                 ranges => rows::keep(&rows, ranges),
             };
             self.observe_events(&kept, appended);
-            let rows = columns::with_hidden(&kept, appended.first, appended.appended_at);
+            let mut rows = columns::with_hidden(&kept, appended.first, appended.appended_at);
+            let has_gaps = rows.num_rows() as u64 != appended.end.since(appended.first);
+            if has_gaps {
+                rows = columns::offsets::replaced(&rows, appended.offsets());
+            }
             self.metrics.append_applied(rows.num_rows() as u64);
             self.log
-                .append(appended.first, appended.appended_at, rows)
+                .append_covering(appended.first..appended.end, appended.appended_at, rows)
                 .expect("applied events follow each other and have the stream's schema");
+            if has_gaps && appended.first.0 == 0 {
+                // A mirror has moved the start to that of its topic.
+                self.log.retain(self.start());
+            }
             self.advanced.send_replace(appended.end);
         }
         for (part, outcome) in parts.into_iter().zip(&appended.parts) {
@@ -416,6 +450,12 @@ impl PartitionActor {
     }
 
     pub(super) fn decode(&self, appended: &Appended) -> RecordBatch {
+        if appended.payload.is_empty() {
+            // The entry has only a gap. Both hidden columns are added later.
+            let none = RecordBatch::new_empty(self.log.layout().segment().clone());
+            let own = Vec::from_iter(0..none.num_columns() - 2);
+            return none.project(&own).expect("these are columns of the segment");
+        }
         self.log
             .layout()
             .payloads()
@@ -437,6 +477,9 @@ impl PartitionActor {
         for part in in_flight.parts.into_iter().flatten() {
             match reply {
                 Reply::NotOwner { .. } => self.forward_or_redirect(part),
+                Reply::Busy { .. } if part.routing < self.shell.machine().routing() => {
+                    drop(part.reply.send(Err(AppendError::Split)));
+                }
                 Reply::Busy { .. } => {
                     let reason = "the partition's log is behind";
                     // The caller may have gone away, here and below.

@@ -21,9 +21,12 @@ const UNDECIDED_MAX: Duration = Duration::from_secs(4);
 
 impl PartitionHandle {
     /// Returns the offset that even a stale read must reach: the rows before it were written with
-    /// deletions that the catalog has. Call it after taking the catalog for the read.
-    pub fn deletion_floor(&self) -> Offset {
-        self.peers.cluster().known().deletions.floor(self.group)
+    /// deletions that the catalog has, or precede a split. Call it after taking the catalog for the
+    /// read.
+    pub fn read_floor(&self) -> Offset {
+        let known = self.peers.cluster().known();
+        let growth = known.growth_floors.get(&self.group).copied().unwrap_or_default();
+        known.deletions.floor(self.group).max(growth)
     }
 
     /// Returns the boundary at or after an offset that the local replica has reached.

@@ -2,6 +2,7 @@
 
 use actix::{Handler, Message};
 use alluvium_base::clock::Moment;
+use alluvium_core::growth::Routing;
 use alluvium_core::partition::Outcome;
 use alluvium_core::time::Time;
 use alluvium_core::transaction::Closing;
@@ -25,6 +26,15 @@ impl PartitionActor {
         if serial != 0 {
             self.log.timeline().hear_deletion(serial);
             self.peers.cluster().hear_deletion(serial);
+        }
+    }
+
+    /// Tells readers how many partitions their catalog must have.
+    pub(super) fn hear_routing(&self) {
+        let routing = self.shell.machine().routing();
+        if routing != Routing::default() {
+            self.log.timeline().hear_routing(routing);
+            self.peers.cluster().hear_routing(self.group, routing);
         }
     }
 

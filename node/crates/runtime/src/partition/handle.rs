@@ -404,6 +404,11 @@ impl PartitionHandle {
     /// Seals every event acknowledged before the call. Fails unless this node is the owner.
     pub async fn seal_here(&self) -> Result<(), ReadError> {
         self.read_here().await?;
+        self.seal_replica().await
+    }
+
+    /// Seals the events that the local replica has applied, whether or not it is the owner.
+    pub async fn seal_replica(&self) -> Result<(), ReadError> {
         let (reply, answer) = oneshot::channel();
         self.ask(Seal(reply), answer).await
     }

@@ -249,6 +249,7 @@ impl PartitionActor {
             self.shell.step(input);
         let applied_term = applied.last().map(|applied| applied.term);
         self.hear_deletion();
+        self.hear_routing();
         for applied in applied {
             self.record_in_timeline(&applied.outcome);
             self.writer.observe(&applied);
@@ -292,7 +293,7 @@ impl PartitionActor {
                 self.appended(request, &appended);
             }
             Outcome::Retained { start } => self.sealing.retain(&self.log, start),
-            // The append was proposed just behind the beginning of a load.
+            // The append was proposed behind a split, or just behind the beginning of a load.
             Outcome::Locked => {
                 let request = applied.request.or_else(|| self.appends.watched_at(position));
                 if let Some(request) = request {

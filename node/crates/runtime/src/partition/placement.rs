@@ -83,7 +83,7 @@ impl PlacementState {
                 Ok(Command::Transact(entry)) => {
                     entry.steps.iter().any(|(_, step)| step.events().is_some())
                 }
-                command => matches!(command, Ok(Command::Append(_))),
+                command => matches!(command, Ok(Command::Append(_) | Command::Routed(..))),
             })
         };
         !self.files.has_space_to_follow() && brings_events()

@@ -15,11 +15,12 @@ use super::PartitionActor;
 const EXEMPT_RETRY: Duration = Duration::from_secs(1);
 
 impl PartitionActor {
-    /// Proposes a later start when old segments have outlived the stream's retention.
+    /// Proposes a later start when old segments have outlived the stream's retention or exceed
+    /// its size, or after DeleteRecords.
     pub(super) fn retain_if_due(&mut self, ctx: &mut Context<Self>) {
         let stream = self.log.stream();
         let keep = stream.definition.retention;
-        if keep.is_none() {
+        if !stream.definition.expires() {
             return;
         }
         let Some(now) = self.peers.cluster().clock().for_expiry() else { return };
@@ -34,7 +35,14 @@ impl PartitionActor {
             .map(|segment| segment.for_retention(stream.definition.stored_event_time()));
         let deleted = stream.definition.schema.deleted().of(self.number);
         let start = retention::start_after(self.start(), aged, keep, self.exempt(), &deleted, now);
-        self.delete_before(start, ctx);
+
+        let sizes = view.segments.iter().map(|segment| segment.parquet_bytes());
+        let bytes_max = stream.definition.schema.topic().retention_bytes();
+        let excess =
+            &view.segments[..bytes_max.map_or(0, |max| retention::count_beyond(sizes, max))];
+        let by_size = excess.iter().map(|segment| segment.end).rfind(|end| *end <= held);
+        let requested = self.peers.cluster().known().holds.cleanup(stream.id, self.number).start;
+        self.delete_before(start.max(by_size.unwrap_or_default()).max(requested.min(held)), ctx);
     }
 
     /// Records that the events up to here are exempt and later ones are not, if the stream is from

@@ -202,7 +202,8 @@ impl PartitionActor {
             return has_old_steps() || EVENTLESS_LOG_BYTES_MAX < self.shell.status().log_bytes;
         }
         let share = limits.pressure_bytes / self.sealing.store.tails.get().max(1);
-        limits.policy.due(view.tail_bytes, view.tail_oldest, now)
+        let policy = self.log.stream().definition.schema.topic().seal_policy(limits.policy);
+        policy.due(view.tail_bytes, view.tail_oldest, now)
             || self.is_pressed() && PRESSURE_TAIL_BYTES_MIN.min(share) < view.tail_bytes
     }
 }

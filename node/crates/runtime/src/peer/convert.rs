@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{
     Epoch, GroupId, Index, NodeId, Offset, ProducerId, SegmentId, Sequence, Term,
 };
@@ -233,7 +234,7 @@ pub fn frontier_answer(
 
 /// Decodes a boundary. A node that sends none has no transactions.
 pub fn boundary(sent: Option<proto::Boundary>) -> Boundary {
-    let proto::Boundary { offset, latest, shared, complete, heard_deletion } =
+    let proto::Boundary { offset, latest, shared, complete, heard_deletion, routing } =
         sent.unwrap_or_default();
     Boundary {
         offset: Offset(offset),
@@ -241,18 +242,20 @@ pub fn boundary(sent: Option<proto::Boundary>) -> Boundary {
         shared: Time(shared),
         complete: Time(complete),
         heard_deletion,
+        routing: Routing(routing),
     }
 }
 
 /// Encodes a boundary.
 pub fn boundary_to_wire(boundary: Boundary) -> proto::Boundary {
-    let Boundary { offset, latest, shared, complete, heard_deletion } = boundary;
+    let Boundary { offset, latest, shared, complete, heard_deletion, routing } = boundary;
     proto::Boundary {
         offset: offset.0,
         latest: latest.0,
         shared: shared.0,
         complete: complete.0,
         heard_deletion,
+        routing: routing.0,
     }
 }
 
@@ -447,7 +450,7 @@ pub fn part_request(
         position: stamp.position,
     });
     let (group, event_count) = (group.0, part.event_count);
-    proto::PartRequest { to, group, stamp, event_count, payload, traceparent: None }
+    proto::PartRequest { to, group, stamp, event_count, payload, traceparent: None, routing: 0 }
 }
 
 /// Decodes the metadata of a forwarded sub-batch.
@@ -485,6 +488,7 @@ pub fn part_answer(answer: proto::PartResponse) -> Result<PartOutcome, AppendErr
         Some(Outcome::Damaged(reason) | Outcome::Malformed(reason)) => {
             Err(AppendError::Refused { reason })
         }
+        Some(Outcome::Split(_)) => Err(AppendError::Split),
         Some(Outcome::Suspended(reason)) => Err(AppendError::Suspended { reason }),
         Some(Outcome::Lost(_)) | None => Err(AppendError::Lost),
     }
@@ -507,6 +511,7 @@ pub fn part_response(result: Result<PartOutcome, AppendError>) -> proto::PartRes
         Err(AppendError::NoMajority { .. } | AppendError::Stopping) => {
             Outcome::NotOwner(not_owner(None))
         }
+        Err(AppendError::Split) => Outcome::Split(true),
         Err(AppendError::Suspended { reason }) => Outcome::Suspended(reason),
         Err(error @ AppendError::DiskFull) => Outcome::DiskFull(error.to_string()),
         Err(error @ (AppendError::Lost | AppendError::InDoubt)) => Outcome::Lost(error.to_string()),

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::trace;
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{Epoch, GroupId, Index, NodeId, ProducerId, SegmentId, Term};
 use alluvium_core::meta::{MetaCommand, NodeReport};
 use alluvium_core::partition::{Part, PartOutcome, ProducerState};
@@ -255,6 +256,7 @@ impl Peers {
         let answer = convert::frontier_answer(answer, &self.fragment_format);
         if let PeerResponse::Here(ends) = &answer {
             self.cluster().hear_deletion(ends.boundary.heard_deletion);
+            self.cluster().hear_routing(group, ends.boundary.routing);
         }
         Ok(answer)
     }
@@ -385,12 +387,12 @@ pub struct PartPermit<'a> {
 
 impl PartPermit<'_> {
     /// Sends a part with its trace context.
-    pub fn send(self, part: &Part, payload: Bytes, span: &Span) {
+    pub fn send(self, part: &Part, routing: Routing, payload: Bytes, span: &Span) {
         let PartSender { peers, owner, group, .. } = self.sender;
         let to = Some(peers.addressed(*owner));
         let traceparent = trace::traceparent(span);
         let request = convert::part_request(to, *group, part, payload);
-        self.permit.send(proto::PartRequest { traceparent, ..request });
+        self.permit.send(proto::PartRequest { traceparent, routing: routing.0, ..request });
     }
 }
 

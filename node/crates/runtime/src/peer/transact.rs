@@ -3,9 +3,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{GroupId, NodeId, Offset, Term};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::Command;
+use alluvium_core::partition::Parent;
 use alluvium_core::time::Time;
 use alluvium_core::transaction::{
     Activity, Entry, Holder, LockRequest, Status, Step, Token, TransactionId,
@@ -32,6 +34,10 @@ pub enum Request {
     UnlockRequests(Holder, Range<u64>),
     /// Logs a step. A write with keys needs the token of its locks, and a new load their holder.
     Step(TransactionId, Step, Option<(Holder, Token)>),
+    /// Splits a parent. The response is `Accepted` until that has happened.
+    Split(Routing),
+    /// Gives a child the state of its parent. The response is as for `Split`.
+    Inherit(Box<Parent>),
 }
 
 /// The state of a partition after locks were granted.
@@ -55,6 +61,8 @@ pub enum Response {
     Blocked(Vec<Holder>),
     /// The transaction's status after the step, and the partition's end offset.
     Status(Status, Offset),
+    /// The partition has the new routing.
+    Split(Box<Parent>),
     /// The request has no result.
     Accepted,
     /// The request had no effect, because the owner has no space for its events.
@@ -101,7 +109,12 @@ impl Peers {
 impl Request {
     fn encode(self) -> Action {
         let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+        let plain = |command: Command| {
+            Action::Step(proto::LogStep { command: command.encode(), holder: None, token: None })
+        };
         match self {
+            Request::Split(routing) => plain(Command::Split { routing, now: Time(0) }),
+            Request::Inherit(parent) => plain(Command::Inherit(*parent)),
             Request::Lock(request, wait) => Action::Lock(proto::LockRows {
                 holder: Some(encode_holder(request.holder)),
                 sequence: request.sequence,
@@ -141,10 +154,12 @@ impl Request {
                 Some(Request::UnlockRequests(decode_holder(sent.holder?), sent.start..sent.end))
             }
             Action::Step(sent) => {
-                let Ok(Command::Transact(mut entry)) = Command::decode(&sent.command) else {
-                    return None;
+                let (id, step) = match Command::decode(&sent.command).ok()? {
+                    Command::Transact(mut entry) => entry.steps.pop()?,
+                    Command::Split { routing, .. } => return Some(Request::Split(routing)),
+                    Command::Inherit(parent) => return Some(Request::Inherit(Box::new(parent))),
+                    _ => return None,
                 };
-                let (id, step) = entry.steps.pop()?;
                 let locks = sent.holder.map(decode_holder).zip(sent.token.map(decode_token));
                 Some(Request::Step(id, step, locks))
             }
@@ -167,6 +182,7 @@ impl Response {
             Response::Status(status, end) => {
                 Answer::Status(proto::StepStatus { end: end.0, phase: encode_status(status) })
             }
+            Response::Split(parent) => Answer::Split(Command::Inherit(*parent).encode()),
             Response::Accepted => Answer::Accepted(true),
             Response::DiskFull => Answer::DiskFull(true),
             Response::NotOwner => Answer::NotOwner(convert::not_owner(None)),
@@ -187,6 +203,10 @@ impl Response {
                 Response::Blocked(it.blockers.into_iter().map(decode_holder).collect())
             }
             Some(Answer::Status(it)) => Response::Status(decode_status(it.phase), Offset(it.end)),
+            Some(Answer::Split(command)) => match Command::decode(&command) {
+                Ok(Command::Inherit(parent)) => Response::Split(Box::new(parent)),
+                Ok(_) | Err(_) => Response::Lost,
+            },
             Some(Answer::Accepted(_)) => Response::Accepted,
             Some(Answer::DiskFull(_)) => Response::DiskFull,
             Some(Answer::NotOwner(_)) => Response::NotOwner,

@@ -139,6 +139,7 @@ impl Peers {
         let views = receive(node, parts).await?;
         for view in &views {
             self.cluster().hear_deletion(view.boundary.heard_deletion);
+            self.cluster().hear_routing(read.group, view.boundary.routing);
         }
         Ok(views)
     }

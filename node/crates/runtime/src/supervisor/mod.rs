@@ -281,7 +281,7 @@ impl Supervisor {
         let mut partitions = Vec::with_capacity(stream.groups.len());
         for (number, group) in stream.partitions() {
             let hosts = self.hosts(group);
-            let before = kept.map(|kept| &kept.partitions[number.0 as usize]);
+            let before = kept.and_then(|kept| kept.partitions.get(number.0 as usize));
             if let Some(before) = before
                 && self.is_current(before)
             {
@@ -309,7 +309,7 @@ impl Supervisor {
                 has_left: AtomicBool::new(false),
             }));
         }
-        ServedStream::new(stream.clone(), partitions)
+        ServedStream::new(stream.clone(), partitions).succeeding(kept.map(Arc::as_ref))
     }
 
     fn serve_partition(

@@ -270,7 +270,10 @@ impl Supervisor {
         let memory = self.views.memory.join();
         let part = ViewPart::open(name, definition, stored, log.view().start, memory)?;
         let part = Arc::new(part.omitting(stream.definition.schema.deleted().of(number)));
-        if view.lineage.is_some() && part.stored().is_empty().unwrap_or(false) {
+        // A partition that takes no events yet has nothing to inherit.
+        let lineage =
+            view.lineage.clone().filter(|_| number.0 < stream.definition.routed_partitions());
+        if lineage.is_some() && part.stored().is_empty().unwrap_or(false) {
             // No reader may take the empty state for the view's before the actor has started.
             part.begin_import();
         }
@@ -278,7 +281,7 @@ impl Supervisor {
         let parts = ViewActorArgs {
             view: view.id,
             predecessor: self.predecessor(view, maintained).filter(|_| view.lineage.is_none()),
-            lineage: view.lineage.clone(),
+            lineage,
             views: Arc::clone(&self.views.served),
             is_built: self.held.views.iter().any(is_built),
             panics: self.views.panics.as_ref() == Some(name),

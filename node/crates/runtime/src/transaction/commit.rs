@@ -1,10 +1,11 @@
-//! Drives a commit to its end, in a task that outlives the client's request.
+//! Drives a commit to its end, even if the client's request ends first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{GroupId, Offset};
 use alluvium_core::meta::{Deletion, DeletionStep};
 use alluvium_core::transaction::{
@@ -12,6 +13,7 @@ use alluvium_core::transaction::{
 };
 use tokio::sync::oneshot;
 
+use super::handoff::Handoff;
 use super::owners::{Called, RETRY_INTERVAL, join_all};
 use super::{CommitId, CommitStatus, Pieces, Transaction, TransactionError, Transactions};
 use crate::peer::transact::{Request, Response};
@@ -24,6 +26,9 @@ const ABANDON_AFTER: Duration = Duration::from_secs(10 * 60);
 
 /// The pause between the rounds of a commit that is in doubt.
 const DOUBT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The longest wait for the catalog after a refusal. A commit needs no majority of the meta group.
+const CATALOG_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// The number of pieces in flight.
 const PIECES_AT_ONCE: usize = 4;
@@ -66,7 +71,27 @@ impl Transaction {
             return Ok(Ends::new());
         }
         let attempt = self.begin_attempt(&mut pieces)?;
-        self.run_attempt(attempt, pieces).await
+        let participants = attempt.participants.clone();
+        let outcome = self.run_attempt(attempt, pieces).await;
+        if outcome == Err(TransactionError::Refused) {
+            Box::pin(self.await_growth(&participants)).await;
+        }
+        outcome
+    }
+
+    /// Waits while the stream of a participant grows, because that would refuse the next attempt
+    /// too. If the wait fails, so does that attempt.
+    async fn await_growth(&self, participants: &[GroupId]) {
+        let streams = &self.node.streams;
+        drop(tokio::time::timeout(CATALOG_WAIT_MAX, self.node.meta.catch_up()).await);
+        for group in participants {
+            let served = streams.partition(*group).and_then(|it| streams.get(&it.stream_name()));
+            if let Some(served) = served
+                && served.grown().await.is_err()
+            {
+                return;
+            }
+        }
     }
 
     /// Commits the load `id`, which has all keys in its participants already. `last_pieces` has the
@@ -74,6 +99,7 @@ impl Transaction {
     pub(super) async fn commit_load(
         self: &Arc<Self>,
         id: TransactionId,
+        routing: Routing,
         last_pieces: BTreeMap<GroupId, Piece>,
     ) -> Result<Ends, TransactionError> {
         self.check()?;
@@ -84,7 +110,17 @@ impl Transaction {
         let mut writes = BTreeMap::new();
         for (group, Piece { event_count, payload }) in last_pieces {
             let participants = participants.clone();
-            writes.insert(group, Write { participants, keys: Vec::new(), event_count, payload });
+            writes.insert(
+                group,
+                Write {
+                    participants,
+                    routing,
+                    keys: Vec::new(),
+                    stamp: None,
+                    event_count,
+                    payload,
+                },
+            );
         }
         attempt.coordinator = Coordinator::commit(writes);
         self.run_attempt(attempt, Pieces::default()).await
@@ -98,7 +134,10 @@ impl Transaction {
         let id = CommitId { attempt: attempt.id, group: attempt.participants[0] };
         let (reply, outcome) = oneshot::channel();
         attempt.client = Some(Client { transaction: Arc::clone(self), reply });
-        self.node.peers.io().spawn(async move {
+        let is_one_entry = attempt.participants.len() == 1
+            && attempt.deletion.is_none()
+            && pieces.by_group.values().all(Vec::is_empty);
+        let work = Box::pin(async move {
             // Nothing prepares before all pieces are staged, because a bid holds up readers.
             if let Err(cause) = attempt.stage(pieces).await {
                 attempt.abort_unprepared(cause);
@@ -106,7 +145,16 @@ impl Transaction {
             }
             attempt.drive().await;
         });
-        outcome.await.unwrap_or(Err(TransactionError::InDoubt(id)))
+
+        // Readers wait between the rounds of a longer commit, so queries must not delay that.
+        let runtime = self.node.peers.io();
+        let outcome = if is_one_entry {
+            Handoff::new(work, runtime).until(outcome).await
+        } else {
+            runtime.spawn(work);
+            outcome.await
+        };
+        outcome.unwrap_or(Err(TransactionError::InDoubt(id)))
     }
 
     /// Builds the write of each participant from its locks and its last piece.
@@ -135,15 +183,19 @@ impl Transaction {
             }));
         }
         let mut writes = BTreeMap::new();
-        for (&group, pieces) in &mut pieces.by_group {
+        for (&group, own) in &mut pieces.by_group {
             let mut keys = Vec::new();
+            let mut routing = pieces.routings.get(&group).copied().unwrap_or(Routing::ANY);
             if let Some(held) = held.remove(&group) {
+                routing = routing.min(held.routing);
                 attempt.locks.insert(group, (self.holder, held.grant.token));
                 keys.extend(held.keys.into_keys());
             }
-            let Piece { event_count, payload } = pieces.pop().unwrap_or_default();
+            let Piece { event_count, payload } = own.pop().unwrap_or_default();
             let participants = attempt.participants.clone();
-            writes.insert(group, Write { participants, keys, event_count, payload });
+            let stamp = pieces.stamps.get(&group).copied();
+            writes
+                .insert(group, Write { participants, routing, keys, stamp, event_count, payload });
             attempt.unprepared.insert(group);
         }
         attempt.coordinator = Coordinator::commit(writes);

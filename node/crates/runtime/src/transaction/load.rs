@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::GroupId;
 use alluvium_core::schema::StreamSchema;
 use alluvium_core::schema::table::LOAD_END;
@@ -46,6 +47,8 @@ pub struct TableLoad {
     event_counts: BTreeMap<GroupId, i64>,
     /// The columns of the table when the load began.
     schema: StreamSchema,
+    /// Its routing then. No partition splits during a load.
+    routing: Routing,
 }
 
 impl Transaction {
@@ -59,6 +62,8 @@ impl Transaction {
     ) -> Result<TableLoad, TransactionError> {
         let mut attempts = 1;
         loop {
+            let served = self.node.streams.of(table).ok_or(TransactionError::Dropped)?;
+            let served = served.grown().await.map_err(|_| TransactionError::Refused)?;
             let id = self.next_attempt(&mut self.state.lock());
             let mut load = TableLoad {
                 transaction: Arc::clone(self),
@@ -67,8 +72,9 @@ impl Transaction {
                 piece_counts: BTreeMap::new(),
                 event_counts: BTreeMap::new(),
                 schema: table.definition.schema.clone(),
+                routing: served.stream.definition.routing(),
             };
-            match load.begin(table, row_count, timeout).await {
+            match load.begin(&served.stream, row_count, timeout).await {
                 Ok(()) => return Ok(load),
                 Err(TransactionError::Refused | TransactionError::Deadlock(_))
                     if attempts < BEGINS_MAX => {}
@@ -119,7 +125,7 @@ impl TableLoad {
         let mut row_count = 0;
         let mut byte_count = 0;
         for (group, pieces) in encoded.by_group {
-            let count = self.piece_counts.get_mut(&group).ok_or(TransactionError::Dropped)?;
+            let count = self.piece_counts.get_mut(&group).ok_or(TransactionError::Refused)?;
             let mut steps = Vec::new();
             for piece in pieces {
                 let Piece { event_count, payload } = &piece;
@@ -153,7 +159,7 @@ impl TableLoad {
             let end = self.event_counts.get(group).map(|count| end_of_load(&self.schema, *count));
             ends.insert(*group, end.unwrap_or_default());
         }
-        self.transaction.commit_load(self.id, ends).await?;
+        self.transaction.commit_load(self.id, self.routing, ends).await?;
 
         // The release has freed every lock of the transaction in these partitions.
         let released = std::mem::take(&mut self.piece_counts);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{GroupId, PartitionNumber};
 use alluvium_core::routing::partition_of_hash;
 use alluvium_core::stream::{Frontier, Stream};
@@ -17,6 +18,10 @@ use crate::peer::transact::{Grant, Request, Response};
 
 /// The wait of one request, and thus the time between two searches for a deadlock.
 const POLL: Duration = Duration::from_millis(250);
+
+/// The number of rows that a lock on a whole table counts as. In a deadlock with it, the writer
+/// gives up, because a write can be repeated and a migration often cannot.
+const TABLE_WEIGHT: u64 = 1_000_000_000;
 
 /// A statement's wait for locks. Dropping it takes the wait out of the transaction's state.
 struct Wait<'a> {
@@ -45,6 +50,9 @@ impl Transaction {
             timeout: timeout.unwrap_or(Duration::MAX),
             delays_upserts,
         };
+        // The table may have grown since the statement was planned.
+        let served = self.node.streams.with_id(table.id);
+        let table = served.as_ref().map_or(table, |served| &served.stream);
         let mut keys = rows::key_hashes(keys);
         keys.sort_unstable();
         keys.dedup();
@@ -52,7 +60,7 @@ impl Transaction {
         let mut routed: BTreeMap<PartitionNumber, Vec<u64>> = BTreeMap::new();
         for key in keys {
             routed
-                .entry(partition_of_hash(key, table.definition.partitions))
+                .entry(partition_of_hash(key, table.definition.routed_partitions()))
                 .or_default()
                 .push(key);
         }
@@ -62,13 +70,52 @@ impl Transaction {
         let mut schema_version = 0;
         for (number, keys) in routed {
             let count = keys.len() as u64;
-            let grant = wait.lock(table.groups[number.0 as usize], keys).await?;
+            let grant = wait
+                .lock(table.groups[number.0 as usize], table.definition.routing(), keys)
+                .await?;
             frontier.0.insert(number, grant.end);
+            frontier.merge(&Frontier(table.definition.ancestors(number).collect()));
             schema_version = grant.schema_version.max(schema_version);
             let mut state = self.state.lock();
             state.wanted = state.wanted.saturating_sub(count);
         }
         Ok((frontier, schema_version))
+    }
+
+    /// Locks the same hashes in every partition. Returns the ends of the partitions then, and the
+    /// schema version that each of their owners knows.
+    pub async fn lock_everywhere(
+        &self,
+        table: &Stream,
+        mut hashes: Vec<u64>,
+        timeout: Option<Duration>,
+        delays_upserts: Duration,
+    ) -> Result<(Frontier, Vec<u32>), TransactionError> {
+        self.check()?;
+        let wait = Wait {
+            transaction: self,
+            table: &table.definition.name,
+            since: Stopwatch::start(),
+            timeout: timeout.unwrap_or(Duration::MAX),
+            delays_upserts,
+        };
+        let served = self.node.streams.with_id(table.id);
+        let table = served.as_ref().map_or(table, |served| &served.stream);
+        hashes.sort_unstable();
+        hashes.dedup();
+        self.state.lock().wanted =
+            if hashes == [ALL_KEYS] { TABLE_WEIGHT } else { hashes.len() as u64 };
+
+        let mut frontier = Frontier::default();
+        let mut versions = Vec::new();
+        for (number, group) in
+            table.partitions().take(table.definition.routed_partitions() as usize)
+        {
+            let grant = wait.lock(group, table.definition.routing(), hashes.clone()).await?;
+            frontier.0.insert(number, grant.end);
+            versions.push(grant.schema_version);
+        }
+        Ok((frontier, versions))
     }
 
     /// Locks one key of a partition, which does not thereby take part in the commit.
@@ -129,7 +176,12 @@ impl Transaction {
 
 impl Wait<'_> {
     /// Locks keys in one partition.
-    async fn lock(&self, group: GroupId, mut keys: Vec<u64>) -> Result<Grant, TransactionError> {
+    async fn lock(
+        &self,
+        group: GroupId,
+        routing: Routing,
+        mut keys: Vec<u64>,
+    ) -> Result<Grant, TransactionError> {
         // Ask only for new keys.
         let mut held_count = 0;
         if let Some(held) = self.transaction.state.lock().held.get(&group) {
@@ -158,7 +210,7 @@ impl Wait<'_> {
             self.transaction.node.tell(group, Request::UnlockRequests(holder, sequence..next));
             return Err(TransactionError::Refused);
         }
-        let new = Held { grant, keys: BTreeMap::new(), rows: BTreeMap::new() };
+        let new = Held { grant, routing, keys: BTreeMap::new(), rows: BTreeMap::new() };
         let held = state.held.entry(group).or_insert(new);
         held.grant = Grant { token: held.grant.token, ..grant };
         for key in request.keys {

@@ -6,17 +6,20 @@
 //! | `locking` | waits for row locks and detects deadlocks |
 //! | `pieces` | routes and encodes the events of a commit |
 //! | `commit` | drives [`alluvium_core::transaction::Coordinator`] |
+//! | `handoff` | runs a short commit in its session's task |
 //! | `load` | stages more events than fit into memory, and commits them |
 //! | `deletions` | takes the catalog through a commit that deletes events of streams |
 //! | `backups` | lets a backup take turns with such commits |
 //! | `recovery` | cleans up after lost nodes and purged partitions |
 //! | `lookup` | finds the outcome of a commit that was in doubt |
+//! | `splits` | splits the partitions of a growing stream, between their transactions |
 //! | `owners` | sends requests to the writers of partitions |
 
 mod backups;
 mod commit;
 mod deletions;
 mod error;
+mod handoff;
 mod load;
 mod locking;
 mod lookup;
@@ -24,6 +27,7 @@ mod open;
 mod owners;
 mod pieces;
 mod recovery;
+mod splits;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};

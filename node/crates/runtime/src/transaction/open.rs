@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use alluvium_base::clock::{self, Stopwatch};
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::GroupId;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::time::Time;
@@ -54,6 +55,8 @@ pub(super) struct State {
 pub(super) struct Held {
     /// The last grant, with the token of the first.
     pub grant: Grant,
+    /// The routing of the first request. A split since then has moved some of its keys.
+    pub routing: Routing,
     /// Each key with the sequence number of its first request.
     pub keys: BTreeMap<u64, u64>,
     /// For each request, the number of rows for which its keys stand.

@@ -1,9 +1,12 @@
 //! Routes the events of a commit to their partitions, in pieces that fit into log entries.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{GroupId, PartitionNumber, StreamId};
+use alluvium_core::partition::ProducerSequence;
 use alluvium_core::schema::DeletedEvents;
 use alluvium_core::stream::Stream;
 use alluvium_core::transaction::Piece;
@@ -28,10 +31,21 @@ pub struct Pieces {
     pub(super) by_group: BTreeMap<GroupId, Vec<Piece>>,
     /// The groups that belong to tables.
     pub(super) keyed: BTreeSet<GroupId>,
+    /// The routing of the first events of each group.
+    pub(super) routings: BTreeMap<GroupId, Routing>,
     pub(super) deleted: BTreeMap<StreamId, DeletedEvents>,
+    pub(super) stamps: BTreeMap<GroupId, ProducerSequence>,
 }
 
 impl Pieces {
+    /// Makes the events of a table a producer's batch, which each of its partitions records.
+    pub fn stamp(&mut self, table: &Stream, stamp: ProducerSequence) {
+        for &group in table.groups.iter().take(table.definition.routed_partitions() as usize) {
+            self.by_group.entry(group).or_default();
+            self.stamps.insert(group, stamp);
+        }
+    }
+
     /// Adds the deletion of some events of a stream. Call it after all rows have been added.
     pub fn delete(&mut self, stream: &Stream, events: DeletedEvents) {
         self.deleted.insert(stream.id, events);
@@ -44,30 +58,48 @@ impl Pieces {
 
 impl Transaction {
     /// Adds events in the log schema of `planned`, which may be an earlier definition of its
-    /// stream. They are stored under that definition.
+    /// stream. They are stored under that definition, and routed by the present one.
     pub fn encode(
         &self,
         pieces: &mut Pieces,
         planned: &Stream,
         events: Vec<RecordBatch>,
     ) -> Result<(), TransactionError> {
+        self.encode_at(pieces, planned, events, None)
+    }
+
+    /// Like [`Transaction::encode`]. A stream without a key gets the events in the chosen
+    /// partition.
+    pub fn encode_at(
+        &self,
+        pieces: &mut Pieces,
+        planned: &Stream,
+        events: Vec<RecordBatch>,
+        chosen: Option<PartitionNumber>,
+    ) -> Result<(), TransactionError> {
         let served = self.node.streams.of(planned).ok_or(TransactionError::Dropped)?;
-        let definition = &planned.definition;
+        let present = &served.stream;
+        let routing = present.definition.routing();
+        let mut definition = Cow::Borrowed(&planned.definition);
+        if definition.routing() != routing {
+            definition = Cow::Owned(definition.partitioned_like(&present.definition));
+        }
         let layout = match served.layout.version() == definition.schema.version() {
             true => Arc::clone(&served.layout),
             false => Arc::new(Layout::new(&definition.schema)),
         };
 
         // Without a key, all events of a stream go to one partition and keep their order.
-        let used = planned.partitions().find(|(_, group)| pieces.by_group.contains_key(group));
-        let turn = used.map_or_else(|| served.next_turn(), |(number, _)| number.0);
+        let used = present.partitions().find(|(_, group)| pieces.by_group.contains_key(group));
+        let chosen = chosen.or(used.map(|(number, _)| number));
+        let turn = chosen.map_or_else(|| served.next_turn(), |number| number.0);
 
         let mut encoders: BTreeMap<PartitionNumber, Encoder> = BTreeMap::new();
         for batch in events {
             self.node
                 .metrics
                 .append_received(batch.num_rows() as u64, rows::own_bytes(&batch) as u64);
-            for (number, share) in rows::split(definition, &layout.to_stored(batch), turn) {
+            for (number, share) in rows::split(&definition, &layout.to_stored(batch), turn) {
                 encoders.entry(number).or_default().push(&share);
             }
         }
@@ -78,7 +110,8 @@ impl Transaction {
             if PIECE_BYTES_MAX < largest && !self.node.peers.cluster().others().is_empty() {
                 return Err(TransactionError::RowTooLarge(largest));
             }
-            let group = planned.groups[number.0 as usize];
+            let group = present.groups[number.0 as usize];
+            pieces.routings.entry(group).or_insert(routing);
             pieces.by_group.entry(group).or_default().extend(encoder.pieces);
             if definition.schema.is_table() {
                 pieces.keyed.insert(group);

@@ -43,7 +43,8 @@ const TABLE_TYPES: [&str; 4] = ["MATERIALIZED VIEW", "SYSTEM TABLE", "TABLE", "V
 const TABLES: &str = "SELECT n.nspname, c.relname, CASE WHEN n.nspname = 'system' \
     THEN 'SYSTEM TABLE' WHEN c.relkind = 'r' THEN 'TABLE' WHEN c.relkind = 'm' \
     THEN 'MATERIALIZED VIEW' ELSE 'VIEW' END FROM pg_catalog.pg_class c \
-    JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace ORDER BY 1, 2";
+    JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
+    WHERE c.relkind NOT IN ('i', 'S') ORDER BY 1, 2";
 
 static SQL_INFO: LazyLock<SqlInfoData> = LazyLock::new(|| {
     let mut info = SqlInfoDataBuilder::new();

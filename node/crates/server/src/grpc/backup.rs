@@ -187,6 +187,8 @@ async fn snapshot_cluster(
             obstacle = "a transaction that deletes from a stream and writes rows was committing \
                         during the backup; try again"
                 .into();
+        } else if growths(&known).is_none_or(|before| Some(before) != growths(&catalog)) {
+            obstacle = "a stream was gaining partitions during the backup; try again".into();
         } else if groups(&catalog) == before {
             match aligned?.and_then(|partitions| Backup::checked(catalog, partitions, views)) {
                 Ok(backup) => return Ok(backup),
@@ -199,6 +201,15 @@ async fn snapshot_cluster(
         tokio::time::sleep(RETRY_WAIT).await;
     }
     Err(Status::unavailable(obstacle))
+}
+
+/// Returns how far each stream that has grown has settled, or `None` while one is being split.
+fn growths(catalog: &Meta) -> Option<Vec<u32>> {
+    let definitions = catalog.streams().values().map(|stream| &stream.definition);
+    let grown = definitions.filter(|definition| definition.has_grown());
+    grown
+        .map(|definition| (!definition.is_growing()).then(|| definition.settled_partitions()))
+        .collect()
 }
 
 /// Returns the catalog, after a short wait for the transactions that delete events and write rows.

@@ -45,6 +45,7 @@ pub fn append_code(error: &AppendError) -> (Code, Option<Duration>) {
         | AppendError::NoMajority { .. }
         | AppendError::Suspended { .. }
         | AppendError::Lost
+        | AppendError::Split
         | AppendError::Stopping => (Code::Unavailable, Some(RETRY_AFTER)),
     }
 }

@@ -64,6 +64,15 @@ pub struct ChangesQuery {
     resume: bool,
 }
 
+/// How a subscriber identifies the row that a change applies to.
+#[derive(Debug, Default)]
+struct RowKey {
+    /// True for each column of the events that is part of the key.
+    columns: Vec<bool>,
+    /// True if a repeated `upsert` is the same group again, and not another copy of a row.
+    by_groups: bool,
+}
+
 /// Streams a view's changes until the client disconnects.
 pub async fn changes(
     State(state): State<Arc<ServerState>>,
@@ -108,23 +117,24 @@ pub async fn changes(
     let events = subscription_end::until(events, async move {
         node.ends_subscription(&requester, &name, &allowed).await;
         let error = node.policy_change(&requester, &name, &allowed)?;
-        Some(event(Err(error.into()), &[], ""))
+        Some(event(Err(error.into()), &RowKey::default(), ""))
     });
     let events = Sse::new(events.map(Ok::<Event, Infallible>));
     let events = events.keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
     Ok(([(header::CACHE_CONTROL, "no-store")], events).into_response())
 }
 
-/// Returns true for each column of the events that is part of the key.
-fn keys(reader: &dyn ViewReader, view: &str) -> Result<Vec<bool>, ViewAccessError> {
-    let own: Vec<bool> = match reader.stored(view)? {
+/// Returns the key of a view or table.
+fn keys(reader: &dyn ViewReader, view: &str) -> Result<RowKey, ViewAccessError> {
+    let stored = reader.stored(view)?;
+    let own: Vec<bool> = match &stored {
         Some((_, rows)) => {
             (0..rows.schema.fields().len()).map(|it| rows.key.contains(&it)).collect()
         }
         None => reader.groups(view)?.shows.iter().map(Option::is_some).collect(),
     };
     // `_change` comes before the view's own columns.
-    Ok([vec![false], own].concat())
+    Ok(RowKey { columns: [vec![false], own].concat(), by_groups: stored.is_none() })
 }
 
 /// Parses the `from` parameter.
@@ -144,7 +154,7 @@ fn begin(from: &str) -> Result<Begin, Failure> {
 
 fn event(
     part: Result<SubscriptionMessage, ViewAccessError>,
-    keys: &[bool],
+    keys: &RowKey,
     condition: &str,
 ) -> Event {
     let named = match part {
@@ -165,15 +175,15 @@ fn event_id(message: &SubscriptionMessage) -> Option<String> {
     frontier.as_ref().map(|(stream, frontier)| Begin::text_of(stream, frontier, *view))
 }
 
-fn columns(schema: &Schema, keys: &[bool]) -> String {
-    let columns = schema.fields().iter().zip(keys.iter().chain(std::iter::repeat(&false)));
+fn columns(schema: &Schema, keys: &RowKey) -> String {
+    let columns = schema.fields().iter().zip(keys.columns.iter().chain(std::iter::repeat(&false)));
     let columns = columns.map(|(field, is_key)| {
         let mut column = column(field);
         column["key"] = json!(is_key);
         column
     });
     let columns: Vec<Value> = columns.collect();
-    json!({ "columns": columns }).to_string()
+    json!({ "columns": columns, "by_groups": keys.by_groups }).to_string()
 }
 
 fn rows(

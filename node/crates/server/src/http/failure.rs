@@ -157,6 +157,7 @@ impl Failure {
             | AppendError::NoMajority { .. }
             | AppendError::Suspended { .. }
             | AppendError::Lost
+            | AppendError::Split
             | AppendError::Stopping => (StatusCode::SERVICE_UNAVAILABLE, "57P03", soon),
         };
         Failure { retry_after, ..Failure::new(status, code, error.to_string()) }

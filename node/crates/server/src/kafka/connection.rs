@@ -34,7 +34,10 @@ use super::login::Login;
 use super::refusal::{Refusal, code, message};
 use super::request::{self, Request, SUPPORTED};
 use super::topics::Topics;
-use super::{cluster, configs, groups, offsets, produce};
+use super::{
+    cluster, configs, delete_records, groups, offsets, partitions, produce, topic_ids,
+    transactional_produce, transactions,
+};
 
 /// The largest request, before and after login.
 const LOGIN_BYTES_MAX: usize = 16 << 10;
@@ -179,6 +182,10 @@ impl Connection {
         let topics = &Topics { brokers: Arc::clone(&coordinator.brokers), by };
         let context = (coordinator.as_ref(), topics);
         let response = match request {
+            Request::Produce(it) if it.transactional_id.is_some() => {
+                ensure!(it.acks != 0, "a transaction needs acknowledgements");
+                reply(header, transactional_produce::produce(topics, it)).await
+            }
             Request::Produce(request) => {
                 let (header, is_silent) = (header.clone(), request.acks == 0);
                 let response = produce::submit(topics, request, self.failures.clone()).await;
@@ -189,24 +196,40 @@ impl Connection {
                 });
                 return self.replies.send(reply.boxed()).await.ok().context("the client is gone");
             }
-            Request::InitProducerId(it) => encode(header, &produce::init_producer(topics, &it)),
-            Request::Metadata(it) => reply(header, topics.metadata(it, version)).await,
-            Request::CreateTopics(it) => reply(header, topics.create_all(it)).await,
-            Request::DeleteTopics(it) => reply(header, topics.delete_all(it)).await,
+            Request::InitProducerId(it) if it.transactional_id.is_some() => {
+                reply(header, transactions::initialize(topics, it)).await
+            }
+            Request::AddPartitionsToTxn(it) => {
+                reply(header, transactions::add_partitions(topics, it)).await
+            }
+            Request::AddOffsetsToTxn(it) => {
+                reply(header, transactions::add_group(topics, it)).await
+            }
+            Request::TxnOffsetCommit(it) => {
+                reply(header, transactions::add_offsets(context, it)).await
+            }
+            Request::EndTxn(it) => reply(header, transactions::end(topics, it)).await,
+            Request::InitProducerId(_) => encode(header, &produce::init_producer(topics)),
+            Request::Metadata(it) => reply(header, topic_ids::metadata(topics, it, version)).await,
+            Request::CreateTopics(it) => reply(header, topic_ids::create(topics, it)).await,
+            Request::CreatePartitions(it) => reply(header, partitions::create(topics, it)).await,
+            Request::DeleteTopics(it) => reply(header, topic_ids::delete(topics, it)).await,
             Request::DescribeConfigs(it) => reply(header, configs::describe(topics, it)).await,
             Request::IncrementalAlterConfigs(it) => reply(header, configs::alter(topics, it)).await,
+            Request::AlterConfigs(it) => reply(header, configs::replace(topics, it)).await,
+            Request::DeleteRecords(it) => reply(header, delete_records::delete(topics, it)).await,
             Request::DescribeCluster(it) => encode(header, &cluster::describe(topics, &it)),
             Request::DescribeLogDirs(it) => reply(header, cluster::log_dirs(topics, it)).await,
-            Request::Fetch(it) => reply(header, self.cursors.fetch(topics, it)).await,
+            Request::Fetch(it) => reply(header, self.cursors.fetch(topics, it, version)).await,
             Request::ListOffsets(it) => reply(header, fetch::list_offsets(topics, it)).await,
-            Request::FindCoordinator(it) => reply(header, groups::find(context, it)).await,
+            Request::FindCoordinator(it) => reply(header, groups::find(context, it, version)).await,
             Request::JoinGroup(it) => reply(header, groups::join(context, header, it)).await,
             Request::SyncGroup(it) => reply(header, groups::sync(context, it)).await,
             Request::Heartbeat(it) => reply(header, groups::heartbeat(context, it)).await,
             Request::LeaveGroup(it) => reply(header, groups::leave(context, it)).await,
             Request::DescribeGroups(it) => reply(header, groups::describe(context, it)).await,
             Request::OffsetCommit(it) => reply(header, offsets::commit(context, it)).await,
-            Request::OffsetFetch(it) => reply(header, offsets::fetch(context, it)).await,
+            Request::OffsetFetch(it) => reply(header, offsets::fetch(context, it, version)).await,
             Request::OffsetDelete(it) => reply(header, offsets::delete(context, it)).await,
             Request::ListGroups(it) => reply(header, offsets::list_groups(context, it)).await,
             Request::DeleteGroups(it) => reply(header, offsets::delete_groups(context, it)).await,

@@ -11,7 +11,11 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_core::consumer_group::{Group, GroupError, Phase};
 use alluvium_core::ids::NodeId;
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::meta::access::consumers::ConsumerKey;
+use alluvium_query::ErrorKind;
+use alluvium_service::client::ClientContext;
 use alluvium_service::subscription::consumers::{Consumer, Consumers};
+use bytes::Bytes;
 use kafka_protocol::ResponseError as Code;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedMutexGuard, watch};
@@ -29,7 +33,7 @@ const WAIT_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct Coordinator {
     pub brokers: Arc<Brokers>,
     clock: Stopwatch,
-    groups: Mutex<BTreeMap<[String; 2], Arc<tokio::sync::Mutex<Entry>>>>,
+    groups: Mutex<BTreeMap<ConsumerKey, Arc<tokio::sync::Mutex<Entry>>>>,
 }
 
 /// A group, and what the table has of it.
@@ -39,8 +43,26 @@ pub(super) struct Entry {
     is_loaded: bool,
     /// The generation in the table, if it has the group.
     stored: Option<i32>,
+    /// The row of the table, as this node has last read or written it.
+    row: Option<Bytes>,
     /// Wakes the waiting requests when the generation or the phase changes.
     changes: watch::Sender<(i32, Phase)>,
+}
+
+/// The purpose for which a client names a group.
+#[derive(Clone, Copy)]
+pub(super) enum Intent {
+    /// The client is a member.
+    Use,
+    See,
+    Change,
+}
+
+impl Intent {
+    /// Returns the intent of a commit. A client that is no member sends a negative generation.
+    pub fn of_commit(generation: i32) -> Intent {
+        if generation < 0 { Intent::Change } else { Intent::Use }
+    }
 }
 
 impl Coordinator {
@@ -68,26 +90,63 @@ impl Coordinator {
         Err(Refusal::new(Code::NotCoordinator, "another broker coordinates the group"))
     }
 
-    /// Applies a request to a group. The group stays locked until the returned guard is dropped.
+    /// Returns the group that a client means by a name. A denial is audited.
+    pub async fn find(&self, by: &ClientContext, name: &str, intent: Intent) -> Result<Consumer> {
+        let found = match intent {
+            Intent::Use => self.consumers().used(&by.caller, name),
+            Intent::See => Box::pin(self.consumers().seen(&by.caller, name)).await,
+            Intent::Change => Box::pin(self.consumers().changed(&by.caller, name)).await,
+        };
+        if let Err(error) = &found
+            && error.kind() == ErrorKind::Denied
+        {
+            self.brokers.node.guard.audit().table_refused(by, "USAGE", name, error.to_string());
+        }
+        found.map_err(Refusal::of_coordinator)
+    }
+
+    /// Like [`Coordinator::apply_to`], for the request of a member.
     pub async fn apply<T>(
         &self,
         (caller, name): (&Caller, &str),
         request: impl FnOnce(&mut Group, Duration) -> std::result::Result<T, GroupError>,
     ) -> Result<(T, OwnedMutexGuard<Entry>)> {
+        let consumer = self.consumers().used(caller, name).map_err(Refusal::of_coordinator)?;
+        self.apply_to(consumer, request).await
+    }
+
+    /// Applies a request to a group. The group stays locked until the returned guard is dropped.
+    pub async fn apply_to<T>(
+        &self,
+        consumer: Consumer,
+        request: impl FnOnce(&mut Group, Duration) -> std::result::Result<T, GroupError>,
+    ) -> Result<(T, OwnedMutexGuard<Entry>)> {
         self.check_here()?;
-        let consumer = Consumer::new(caller, name).map_err(Refusal::of_coordinator)?;
-        let mut entry = self.entry(consumer)?.lock_owned().await;
+        let mut entry = self.entry(consumer.clone())?.lock_owned().await;
+        // The writes of a shared group count against the quota of the present caller.
+        entry.consumer = consumer;
         if !entry.is_loaded {
             let state = self.consumers().group(&entry.consumer).await;
+            entry.row = state.map_err(Refusal::of_coordinator)?.map(Bytes::from);
             // Without a readable state, the members join again.
-            let decode = |state: Vec<u8>| Group::decode(&state, self.clock.elapsed()).ok();
-            let group = state.map_err(Refusal::of_coordinator)?.and_then(decode);
+            let decode = |state: &[u8]| Group::decode(state, self.clock.elapsed()).ok();
+            let group = entry.row.as_deref().and_then(decode);
             entry.stored = group.as_ref().map(Group::generation);
             (entry.group, entry.is_loaded) = (group.unwrap_or_default(), true);
         }
         let outcome = request(&mut entry.group, self.clock.elapsed());
         self.settle(&mut entry).await?;
         Ok((outcome?, entry))
+    }
+
+    /// Checks that no other node has stored the group since this one read or wrote it.
+    pub async fn check_unchanged(&self, entry: &mut Entry) -> Result<()> {
+        let row = self.consumers().group(&entry.consumer).await.map_err(Refusal::of_coordinator)?;
+        if row.as_deref() == entry.row.as_deref() {
+            return Ok(());
+        }
+        entry.is_loaded = false;
+        Err(Refusal::new(Code::NotCoordinator, "another broker has changed the group"))
     }
 
     /// Repeats a request until it has a result.
@@ -105,16 +164,18 @@ impl Coordinator {
         }
     }
 
-    /// Returns the names of the loaded groups of a caller.
-    pub fn names(&self, caller: &Caller) -> Vec<String> {
-        let owner = caller.owner().unwrap_or_default();
-        self.groups.lock().keys().filter(|[it, _]| *it == owner).map(|[_, it]| it.clone()).collect()
+    /// Returns the loaded groups that have members or are serving a request.
+    pub fn keys(&self) -> Vec<ConsumerKey> {
+        let groups = self.groups.lock();
+        let active = groups.iter().filter(|(_, entry)| {
+            !entry.try_lock().is_ok_and(|entry| entry.group.phase() == Phase::Empty)
+        });
+        active.map(|(key, _)| key.clone()).collect()
     }
 
     /// Looks at a group without loading it. One that has sent no request to this node is empty.
-    pub async fn peek<T>(&self, caller: &Caller, name: &str, look: fn(&Group) -> T) -> T {
-        let key = [caller.owner().unwrap_or_default(), name.to_owned()];
-        let loaded = self.groups.lock().get(&key).cloned();
+    pub async fn peek<T>(&self, key: &ConsumerKey, look: fn(&Group) -> T) -> T {
+        let loaded = self.groups.lock().get(key).cloned();
         match loaded {
             Some(entry) => look(&entry.lock().await.group),
             None => look(&Group::default()),
@@ -149,7 +210,10 @@ impl Coordinator {
         }
         let entry = groups.entry(consumer.key().clone()).or_insert_with(|| {
             let (group, changes) = Default::default();
-            Arc::new(Entry { consumer, group, is_loaded: false, stored: None, changes }.into())
+            Arc::new(
+                Entry { consumer, group, is_loaded: false, stored: None, row: None, changes }
+                    .into(),
+            )
         });
         Ok(Arc::clone(entry))
     }
@@ -168,6 +232,7 @@ impl Coordinator {
             let stored = self.consumers().store_group(&entry.consumer, state.as_deref()).await;
             stored.map_err(Refusal::of_coordinator)?;
             entry.stored = due;
+            entry.row = state;
         }
         Ok(())
     }

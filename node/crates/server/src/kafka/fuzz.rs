@@ -1,5 +1,7 @@
 //! Fuzz targets for the requests and the record batches of Kafka clients.
 
+use std::ops::RangeInclusive;
+
 use alluvium_connectors::kafka::Record;
 use bytes::Bytes;
 use cluster_fuzz::Target;
@@ -12,6 +14,11 @@ use super::request::{SUPPORTED, decode};
 
 /// Encodes a request in each supported version.
 fn frames(key: ApiKey, body: &impl Encodable) -> Vec<Vec<u8>> {
+    frames_in(0..=i16::MAX, key, body)
+}
+
+/// Like [`frames`], for a request whose fields only some versions have.
+fn frames_in(range: RangeInclusive<i16>, key: ApiKey, body: &impl Encodable) -> Vec<Vec<u8>> {
     let (_, versions) = SUPPORTED.iter().find(|(known, _)| *known == key).unwrap();
     let versions = versions.clone().filter(|version| key != ApiKey::Produce || 3 <= *version);
     let frame = |version| {
@@ -21,7 +28,7 @@ fn frames(key: ApiKey, body: &impl Encodable) -> Vec<Vec<u8>> {
         body.encode(&mut frame, version).unwrap();
         frame
     };
-    versions.map(frame).collect()
+    versions.filter(|version| range.contains(version)).map(frame).collect()
 }
 
 fn two<T: Clone + Default>() -> Vec<T> {
@@ -56,7 +63,17 @@ fn requests() -> Vec<Vec<u8>> {
         m::offset_delete_request::OffsetDeleteRequestTopic::default().with_partitions(two());
     let sized =
         m::describe_log_dirs_request::DescribableLogDirTopic::default().with_partitions(two());
+    let trimmed = m::delete_records_request::DeleteRecordsTopic::default().with_partitions(two());
+    let replaced = m::alter_configs_request::AlterConfigsResource::default().with_configs(two());
     let all = [
+        frames(
+            ApiKey::DeleteRecords,
+            &m::DeleteRecordsRequest::default().with_topics(vec![trimmed; 2]),
+        ),
+        frames(
+            ApiKey::AlterConfigs,
+            &m::AlterConfigsRequest::default().with_resources(vec![replaced; 2]),
+        ),
         frames(ApiKey::IncrementalAlterConfigs, &altered),
         frames(
             ApiKey::OffsetDelete,
@@ -72,6 +89,7 @@ fn requests() -> Vec<Vec<u8>> {
         frames(ApiKey::SaslAuthenticate, &m::SaslAuthenticateRequest::default()),
         frames(ApiKey::Metadata, &m::MetadataRequest::default().with_topics(Some(two()))),
         frames(ApiKey::CreateTopics, &m::CreateTopicsRequest::default().with_topics(created)),
+        frames(ApiKey::CreatePartitions, &m::CreatePartitionsRequest::default().with_topics(two())),
         frames(ApiKey::DeleteTopics, &m::DeleteTopicsRequest::default().with_topic_names(two())),
         frames(
             ApiKey::DescribeConfigs,
@@ -87,7 +105,8 @@ fn requests() -> Vec<Vec<u8>> {
             ApiKey::OffsetCommit,
             &m::OffsetCommitRequest::default().with_topics(vec![committed; 2]),
         ),
-        frames(
+        frames_in(
+            1..=7,
             ApiKey::OffsetFetch,
             &m::OffsetFetchRequest::default().with_topics(Some(vec![asked; 2])),
         ),
@@ -96,9 +115,40 @@ fn requests() -> Vec<Vec<u8>> {
     all.concat()
 }
 
+/// Returns the requests of transactions, and those whose later versions have other arrays.
+fn later_requests() -> Vec<Vec<u8>> {
+    let added = m::add_partitions_to_txn_request::AddPartitionsToTxnTopic::default();
+    let added = vec![added.with_partitions(two()); 2];
+    let added = m::AddPartitionsToTxnRequest::default().with_v3_and_below_topics(added);
+    let committed = m::txn_offset_commit_request::TxnOffsetCommitRequestTopic::default();
+    let committed = vec![committed.with_partitions(two()); 2];
+    let committed = m::TxnOffsetCommitRequest::default().with_topics(committed);
+    let asked = m::offset_fetch_request::OffsetFetchRequestTopics::default();
+    let asked = Some(vec![asked.with_partition_indexes(two()); 2]);
+    let asked = m::offset_fetch_request::OffsetFetchRequestGroup::default().with_topics(asked);
+    let asked = m::OffsetFetchRequest::default().with_groups(vec![asked; 2]);
+    let found = m::FindCoordinatorRequest::default().with_coordinator_keys(two());
+    let listed = m::ListGroupsRequest::default().with_states_filter(two()).with_types_filter(two());
+    let all = [
+        frames(ApiKey::AddPartitionsToTxn, &added),
+        frames(ApiKey::TxnOffsetCommit, &committed),
+        frames(ApiKey::EndTxn, &m::EndTxnRequest::default()),
+        frames_in(8..=9, ApiKey::OffsetFetch, &asked),
+        frames_in(4..=6, ApiKey::FindCoordinator, &found),
+        frames_in(5..=5, ApiKey::ListGroups, &listed),
+        frames_in(3..=5, ApiKey::LeaveGroup, &m::LeaveGroupRequest::default().with_members(two())),
+        frames_in(
+            6..=6,
+            ApiKey::DeleteTopics,
+            &m::DeleteTopicsRequest::default().with_topics(two()),
+        ),
+    ];
+    all.concat()
+}
+
 #[test]
 fn kafka_request() {
-    let mut seeds = requests();
+    let mut seeds = [requests(), later_requests()].concat();
     for frame in seeds.clone() {
         decode(frame.clone().into()).unwrap_or_else(|error| panic!("{frame:?}: {error}"));
         // Each position in turn claims two billion elements.
@@ -106,6 +156,8 @@ fn kafka_request() {
             (0..frame.len() - 4)
                 .map(|at| [&frame[..at], &i32::MAX.to_be_bytes(), &frame[at + 4..]].concat()),
         );
+        let varint = [0xff, 0xff, 0xff, 0xff, 0x07];
+        seeds.extend((0..frame.len()).map(|at| [&frame[..at], &varint, &frame[at + 1..]].concat()));
     }
     let target = Target::new("kafka_request", env!("CARGO_MANIFEST_DIR")).heap(128, 64 << 10);
     target.run(seeds, |input| drop(decode(Bytes::copy_from_slice(input))));

@@ -13,17 +13,22 @@ use kafka_protocol::messages::{
     BrokerId, DescribeGroupsRequest, DescribeGroupsResponse, FindCoordinatorRequest,
     FindCoordinatorResponse, HeartbeatRequest, HeartbeatResponse, JoinGroupRequest,
     JoinGroupResponse, LeaveGroupRequest, LeaveGroupResponse, RequestHeader, SyncGroupRequest,
-    SyncGroupResponse,
+    SyncGroupResponse, find_coordinator_response,
 };
 use kafka_protocol::protocol::StrBytes;
 
 use super::brokers::broker_id;
-use super::coordinator::Coordinator;
+use super::coordinator::{Coordinator, Intent};
 use super::refusal::{Refusal, Result, code, message};
 use super::topics::Topics;
+use super::transactions;
 
 /// The session timeouts that a member may ask for, in milliseconds.
 const SESSION_TIMEOUTS: RangeInclusive<i32> = 1_000..=1_800_000;
+
+/// The types of keys that have a coordinator.
+const GROUP_KEY: i8 = 0;
+const TRANSACTION_KEY: i8 = 1;
 
 /// The coordinator, and the client that asks it.
 pub(super) type Context<'a> = (&'a Coordinator, &'a Topics);
@@ -31,23 +36,43 @@ pub(super) type Context<'a> = (&'a Coordinator, &'a Topics);
 pub(super) async fn find(
     (coordinator, _): Context<'_>,
     request: FindCoordinatorRequest,
+    version: i16,
 ) -> FindCoordinatorResponse {
     let found = async {
-        if request.key_type != 0 {
-            return Err(Refusal::of_transactions());
-        }
-        coordinator.consumers().create_group_table().await.map_err(Refusal::of_coordinator)?;
-        coordinator.broker().ok_or_else(|| Refusal::new(Code::CoordinatorNotAvailable, "try again"))
+        let broker = match request.key_type {
+            GROUP_KEY => {
+                let created = coordinator.consumers().create_group_table().await;
+                created.map_err(Refusal::of_coordinator)?;
+                coordinator.broker()
+            }
+            TRANSACTION_KEY => transactions::coordinator(&coordinator.brokers).await?,
+            _ => {
+                return Err(Refusal::new(Code::InvalidRequest, "the type of key is not supported"));
+            }
+        };
+        broker.ok_or_else(|| Refusal::new(Code::CoordinatorNotAvailable, "try again"))
     };
     let found = found.await;
     let response = FindCoordinatorResponse::default().with_error_code(code(&found));
     let response = response.with_error_message(message(&found));
-    match found {
+    let response = match found {
         Ok((node, (host, port))) => {
             response.with_node_id(broker_id(node)).with_host(host).with_port(port)
         }
         Err(_) => response.with_node_id(BrokerId(-1)).with_port(-1),
+    };
+    // From version 4 on, a request has a list of keys.
+    if version < 4 {
+        return response;
     }
+    let each = find_coordinator_response::Coordinator::default()
+        .with_error_code(response.error_code)
+        .with_error_message(response.error_message)
+        .with_node_id(response.node_id)
+        .with_host(response.host)
+        .with_port(response.port);
+    let all = request.coordinator_keys.into_iter().map(|key| each.clone().with_key(key));
+    FindCoordinatorResponse::default().with_coordinators(all.collect())
 }
 
 pub(super) async fn join(
@@ -98,6 +123,7 @@ pub(super) async fn join(
     });
     response
         .with_generation_id(joined.generation)
+        .with_protocol_type(Some(request.protocol_type))
         .with_protocol_name(Some(joined.protocol.clone().into()))
         .with_leader(joined.leader.into())
         .with_member_id(id.into())
@@ -121,6 +147,8 @@ pub(super) async fn sync(
     let own = coordinator.wait(group, step).await;
     SyncGroupResponse::default()
         .with_error_code(code(&own))
+        .with_protocol_type(request.protocol_type)
+        .with_protocol_name(request.protocol_name)
         .with_assignment(own.unwrap_or_default())
 }
 
@@ -142,7 +170,6 @@ pub(super) async fn leave(
     (coordinator, topics): Context<'_>,
     request: LeaveGroupRequest,
 ) -> LeaveGroupResponse {
-    let group = (&topics.by.caller, &**request.group_id);
     let step = |group: &mut Group, now| {
         // Before version 3, a request has no list.
         if request.members.is_empty() {
@@ -158,7 +185,11 @@ pub(super) async fn leave(
         });
         Ok(members.collect())
     };
-    let left = coordinator.apply(group, step).await.map(|(members, _)| members);
+    let left = async {
+        let group = coordinator.find(&topics.by, &request.group_id, Intent::Change).await?;
+        coordinator.apply_to(group, step).await.map(|(members, _)| members)
+    };
+    let left = left.await;
     LeaveGroupResponse::default()
         .with_error_code(code(&left))
         .with_members(left.unwrap_or_default())
@@ -187,7 +218,8 @@ pub(super) async fn describe(
 
 async fn describe_one((coordinator, topics): Context<'_>, name: &str) -> Result<DescribedGroup> {
     let step = |group: &mut Group, _| Ok(described(group));
-    let (group, entry) = coordinator.apply((&topics.by.caller, name), step).await?;
+    let consumer = coordinator.find(&topics.by, name, Intent::See).await?;
+    let (group, entry) = coordinator.apply_to(consumer, step).await?;
     if group.members.is_empty() {
         let positions = coordinator.consumers().positions(&entry.consumer).await;
         if positions.map_err(Refusal::of_coordinator)?.is_empty() {
@@ -211,8 +243,13 @@ fn instance_of(member: &Member) -> Option<StrBytes> {
     (!member.instance.is_empty()).then(|| member.instance.clone().into())
 }
 
-fn described(group: &Group) -> DescribedGroup {
+/// Returns the kind of a group, such as `consumer` or `connect`.
+pub(super) fn protocol_type(group: &Group) -> StrBytes {
     let kind = group.members().next().map_or("consumer", |(member, _)| &member.protocol_type);
+    kind.to_owned().into()
+}
+
+fn described(group: &Group) -> DescribedGroup {
     let members = group.members().map(|(member, assignment)| {
         DescribedGroupMember::default()
             .with_member_id(member.id.clone().into())
@@ -226,7 +263,7 @@ fn described(group: &Group) -> DescribedGroup {
     });
     DescribedGroup::default()
         .with_group_state(state(group).into())
-        .with_protocol_type(kind.to_owned().into())
+        .with_protocol_type(protocol_type(group))
         .with_protocol_data(group.protocol().to_owned().into())
         .with_members(members.collect())
 }

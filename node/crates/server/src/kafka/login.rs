@@ -1,4 +1,4 @@
-//! Authentication by SASL: PLAIN, SCRAM-SHA-256, or OAUTHBEARER with a token.
+//! Authentication by SASL: PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, or OAUTHBEARER with a token.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 
 /// The mechanisms. Only the first works without users, because SCRAM proves a password both ways.
-const MECHANISMS: [&str; 3] = ["PLAIN", scram::MECHANISM, "OAUTHBEARER"];
+const MECHANISMS: [&str; 4] = ["PLAIN", scram::MECHANISM, "SCRAM-SHA-512", "OAUTHBEARER"];
 
 /// The progress of a client towards an identity.
 pub(super) struct Login {
@@ -27,9 +27,12 @@ enum Step {
     None,
     Plain,
     Bearer,
-    ScramFirst,
-    ScramFinal(String, Box<Exchange>),
+    ScramFirst(ScramEnd),
+    ScramFinal(String, Box<Exchange>, ScramEnd),
 }
+
+/// The last step of SCRAM, which is the only one that depends on the hash function.
+type ScramEnd = fn(Exchange, &str) -> Option<String>;
 
 impl Login {
     pub fn new(guard: Arc<Authenticator>, origin: Origin) -> Login {
@@ -46,7 +49,12 @@ impl Login {
 
     /// Starts an exchange. Returns false if the mechanism is not offered.
     pub fn begin(&mut self, mechanism: &str) -> bool {
-        let steps = self.mechanisms().iter().zip([Step::Plain, Step::ScramFirst, Step::Bearer]);
+        let steps = self.mechanisms().iter().zip([
+            Step::Plain,
+            Step::ScramFirst(Exchange::end),
+            Step::ScramFirst(Exchange::end_sha512),
+            Step::Bearer,
+        ]);
         let step = { steps }.find(|(name, _)| **name == mechanism);
         self.step = step.map_or(Step::None, |(_, step)| step);
         self.expects_token()
@@ -62,9 +70,9 @@ impl Login {
         let token = std::str::from_utf8(token).unwrap_or_default();
         let authorization = match std::mem::replace(&mut self.step, Step::None) {
             Step::None => return Err(AuthError::Missing),
-            Step::ScramFirst => return self.scram_first(token),
-            Step::ScramFinal(user, exchange) => {
-                let proof = exchange.end(token).ok_or_else(|| self.refuse(&user))?;
+            Step::ScramFirst(end) => return self.scram_first(token, end),
+            Step::ScramFinal(user, exchange, end) => {
+                let proof = end(*exchange, token).ok_or_else(|| self.refuse(&user))?;
                 self.caller = Some(self.guard.user(&user).ok_or_else(|| self.refuse(&user))?);
                 return Ok(proof.into());
             }
@@ -80,13 +88,13 @@ impl Login {
         Ok(Bytes::new())
     }
 
-    fn scram_first(&mut self, first: &str) -> Result<Bytes, AuthError> {
+    fn scram_first(&mut self, first: &str, end: ScramEnd) -> Result<Bytes, AuthError> {
         let user = first.split(',').find_map(|part| part.strip_prefix("n=")).unwrap_or_default();
         let verifiers = self.guard.verifiers_or_mock(user);
         let exchange = Exchange::begin(verifiers, first, &format!("{:032x}", clock::random_wide()));
         let exchange = exchange.ok_or_else(|| self.refuse(user))?;
         let challenge = exchange.server_first().to_owned();
-        self.step = Step::ScramFinal(user.to_owned(), Box::new(exchange));
+        self.step = Step::ScramFinal(user.to_owned(), Box::new(exchange), end);
         Ok(challenge.into())
     }
 

@@ -5,9 +5,12 @@
 //! | module | requests |
 //! |---|---|
 //! | `topics` | Metadata, CreateTopics, DeleteTopics |
-//! | `configs` | DescribeConfigs, IncrementalAlterConfigs |
+//! | `configs` | DescribeConfigs, AlterConfigs, IncrementalAlterConfigs |
+//! | `delete_records` | DeleteRecords |
 //! | `cluster` | DescribeCluster, DescribeLogDirs |
 //! | `produce` | InitProducerId, Produce |
+//! | `transactions` | AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit, EndTxn |
+//! | `transactional_produce` | Produce within a transaction |
 //! | `fetch` | Fetch, ListOffsets |
 //! | `groups` | FindCoordinator, JoinGroup, SyncGroup, Heartbeat, LeaveGroup, DescribeGroups |
 //! | `offsets` | OffsetCommit, OffsetFetch, OffsetDelete, ListGroups, DeleteGroups |
@@ -17,20 +20,26 @@
 
 mod brokers;
 mod cluster;
+mod compression;
 mod configs;
 mod connection;
 mod coordinator;
+mod delete_records;
 mod fetch;
 #[cfg(test)]
 mod fuzz;
 mod groups;
 mod login;
 mod offsets;
+mod partitions;
 mod produce;
 mod records;
 mod refusal;
 mod request;
+mod topic_ids;
 mod topics;
+mod transactional_produce;
+mod transactions;
 
 use std::future::Future;
 use std::sync::Arc;
@@ -68,6 +77,7 @@ pub async fn serve(
         brokers.refresh().await;
         let coordinator = Arc::new(Coordinator::new(Arc::clone(&brokers)));
         tasks.spawn(keep_up(Arc::clone(&coordinator)));
+        tasks.spawn(transactions::expire(brokers));
         while let Some(conn) = acceptor.accept().await {
             while tasks.try_join_next().is_some() {}
             tasks.spawn(connection::serve(conn, Arc::clone(&coordinator)));

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use alluvium_core::consumer_group::{Group, Phase};
-use alluvium_core::ids::Offset;
+use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_service::connector::mirrored_positions;
+use alluvium_service::kafka_transaction::pending_offsets;
 use alluvium_service::subscription::consumers::{Commit, Consumer};
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::list_groups_response::ListedGroup;
-use kafka_protocol::messages::offset_commit_request::OffsetCommitRequestPartition;
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
@@ -16,20 +17,26 @@ use kafka_protocol::messages::offset_delete_response::{
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
 use kafka_protocol::messages::offset_fetch_response::{
-    OffsetFetchResponsePartition, OffsetFetchResponseTopic,
+    OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+    OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use kafka_protocol::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, GroupId, ListGroupsRequest, ListGroupsResponse,
     OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
     OffsetFetchRequest, OffsetFetchResponse, TopicName,
 };
+use kafka_protocol::protocol::StrBytes;
 
-use super::groups::{Context, state};
+use super::coordinator::Intent;
+use super::groups::{Context, protocol_type, state};
 use super::refusal::{Refusal, Result, code};
 use super::topics::{self, Topics};
 
 /// The longest text that a client may store with an offset, as in Kafka.
 const METADATA_BYTES_MAX: usize = 4_096;
+
+/// The type of all groups, as opposed to that of KIP-848.
+const GROUP_TYPE: &str = "classic";
 
 pub(super) async fn commit(
     (coordinator, topics): Context<'_>,
@@ -38,20 +45,25 @@ pub(super) async fn commit(
     let mut checked = Vec::new();
     for topic in &request.topics {
         for asked in &topic.partitions {
-            checked.push(commit_of(topics, &topic.name, asked).await);
+            let metadata = asked.committed_metadata.as_deref();
+            let index = asked.partition_index;
+            checked.push(
+                commit_of(topics, &topic.name, index, asked.committed_offset, metadata).await,
+            );
         }
     }
     let commits = Vec::from_iter(checked.iter().flatten().cloned());
     let stored = async {
-        let group = (&topics.by.caller, &**request.group_id);
         let member = (&*request.member_id, request.generation_id_or_member_epoch);
         let step = |group: &mut Group, now| {
             let instance = request.group_instance_id.as_deref().unwrap_or_default();
             group.check_instance(member.0, instance)?;
             group.check_commit(member, now)
         };
+        let intent = Intent::of_commit(member.1);
+        let group = coordinator.find(&topics.by, &request.group_id, intent).await?;
         // The lock keeps the next generation from starting before the offsets are stored.
-        let ((), entry) = coordinator.apply(group, step).await?;
+        let ((), entry) = coordinator.apply_to(group, step).await?;
         let stored = coordinator.consumers().commit(&entry.consumer, &commits).await;
         stored.map_err(Refusal::of_coordinator)
     };
@@ -69,16 +81,19 @@ pub(super) async fn commit(
     OffsetCommitResponse::default().with_topics(responses.collect())
 }
 
-async fn commit_of(
+/// Checks an offset that a client commits.
+pub(super) async fn commit_of(
     topics: &Topics,
     topic: &str,
-    asked: &OffsetCommitRequestPartition,
+    index: i32,
+    offset: i64,
+    metadata: Option<&str>,
 ) -> Result<Commit> {
-    let served = topics.open_to_read(topic).await?;
-    let partition = topics::partition(&served, asked.partition_index)?;
-    let next = u64::try_from(asked.committed_offset).map(Offset);
+    let served = topics.open_to_read(topic).await.map_err(Refusal::at_coordinator)?;
+    let partition = topics::partition(&served, index)?;
+    let next = u64::try_from(offset).map(Offset);
     let next = next.map_err(|error| Refusal::new(Code::OffsetOutOfRange, error))?;
-    let metadata = asked.committed_metadata.as_deref().unwrap_or_default().to_owned();
+    let metadata = metadata.unwrap_or_default().to_owned();
     if METADATA_BYTES_MAX < metadata.len() {
         return Err(Refusal::new(Code::OffsetMetadataTooLarge, "the limit is 4096 bytes"));
     }
@@ -86,31 +101,91 @@ async fn commit_of(
 }
 
 pub(super) async fn fetch(
-    (coordinator, topics): Context<'_>,
+    context: Context<'_>,
     request: OffsetFetchRequest,
+    version: i16,
 ) -> OffsetFetchResponse {
+    // From version 8 on, a request has a list of groups.
+    if version < 8 {
+        let asked = request.topics.map(|topics| {
+            topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
+        });
+        return fetch_group(context, &request.group_id, asked, request.require_stable).await;
+    }
+    let mut groups = Vec::new();
+    let mut seen = BTreeSet::new();
+    for group in request.groups {
+        if !seen.insert(group.group_id.clone()) {
+            continue;
+        }
+        let asked = group.topics.map(|topics| {
+            topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect()
+        });
+        let found = fetch_group(context, &group.group_id, asked, request.require_stable).await;
+        groups.push(as_list_element(found).with_group_id(group.group_id));
+    }
+    OffsetFetchResponse::default().with_groups(groups)
+}
+
+fn as_list_element(response: OffsetFetchResponse) -> OffsetFetchResponseGroup {
+    let topics = response.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.into_iter().map(|partition| {
+            OffsetFetchResponsePartitions::default()
+                .with_partition_index(partition.partition_index)
+                .with_committed_offset(partition.committed_offset)
+                .with_metadata(partition.metadata)
+                .with_error_code(partition.error_code)
+        });
+        OffsetFetchResponseTopics::default()
+            .with_name(topic.name)
+            .with_partitions(partitions.collect())
+    });
+    OffsetFetchResponseGroup::default()
+        .with_error_code(response.error_code)
+        .with_topics(topics.collect())
+}
+
+async fn fetch_group(
+    (coordinator, topics): Context<'_>,
+    group: &str,
+    asked: Option<Vec<(TopicName, Vec<i32>)>>,
+    requires_stable: bool,
+) -> OffsetFetchResponse {
+    let mut pending = BTreeSet::new();
     let stored = async {
-        let consumer = Consumer::new(&topics.by.caller, &request.group_id)?;
-        coordinator.consumers().positions(&consumer).await
+        let consumer = coordinator.find(&topics.by, group, Intent::See).await?;
+        // In this order, a transaction that commits meanwhile is seen by one of the two reads.
+        if requires_stable {
+            let found = Box::pin(pending_offsets(topics.node(), &consumer)).await;
+            pending = found.map_err(|error| Refusal::new(Code::CoordinatorNotAvailable, error))?;
+        }
+        let own =
+            coordinator.consumers().positions(&consumer).await.map_err(Refusal::of_coordinator)?;
+        Box::pin(with_mirrored(topics, &consumer, asked.as_deref().unwrap_or_default(), own)).await
     };
-    let stored = stored.await.map_err(Refusal::of_coordinator);
-    let asked = match request.topics {
-        Some(asked) => asked.into_iter().map(|it| (it.name, it.partition_indexes)).collect(),
-        None => committed_partitions(topics, stored.as_deref().unwrap_or_default()),
-    };
+    let stored = stored.await;
+    let is_pending =
+        |stream, index: i32| pending.contains(&(stream, PartitionNumber(index.cast_unsigned())));
+    let asked = asked
+        .unwrap_or_else(|| committed_partitions(topics, stored.as_deref().unwrap_or_default()));
+    let mut error_code = code(&stored);
     let mut responses = Vec::new();
     for (name, indexes) in asked {
-        let served = topics.open_to_read(&name).await;
+        let served = topics.open_to_read(&name).await.map_err(Refusal::at_coordinator);
+        // Clients retry this code only if the whole group has it.
+        if code(&served) == Code::CoordinatorNotAvailable.code() {
+            error_code = code(&served);
+        }
         let partitions = indexes.into_iter().map(|index| {
             let found = stored.as_ref().map_err(Refusal::clone).and_then(|stored| match &served {
+                Ok(served) if is_pending(served.stream.id, index) => {
+                    Err(Refusal::new(Code::UnstableOffsetCommit, "a transaction has a new offset"))
+                }
                 Ok(served) => Ok(stored.iter().find(|it| {
                     it.stream == served.stream.id && it.partition.0.cast_signed() == index
                 })),
                 // Kafka reports a missing topic as one without offsets.
                 Err(Refusal { code: Code::UnknownTopicOrPartition, .. }) => Ok(None),
-                Err(Refusal { code: Code::NotLeaderOrFollower, reason }) => {
-                    Err(Refusal::new(Code::CoordinatorNotAvailable, reason))
-                }
                 Err(refusal) => Err(refusal.clone()),
             });
             let response = OffsetFetchResponsePartition::default().with_error_code(code(&found));
@@ -126,7 +201,32 @@ pub(super) async fn fetch(
                 .with_name(name),
         );
     }
-    OffsetFetchResponse::default().with_topics(responses).with_error_code(code(&stored))
+    OffsetFetchResponse::default().with_topics(responses).with_error_code(error_code)
+}
+
+/// Adds the offsets that a group has in mirrored topics, where it has none of its own.
+async fn with_mirrored(
+    topics: &Topics,
+    group: &Consumer,
+    asked: &[(TopicName, Vec<i32>)],
+    mut own: Vec<Commit>,
+) -> Result<Vec<Commit>> {
+    let mut wanted = Vec::new();
+    for (name, indexes) in asked {
+        let Ok(served) = topics.open_to_read(name).await else { continue };
+        let has = |index: &i32| {
+            own.iter()
+                .any(|it| it.stream == served.stream.id && it.partition.0.cast_signed() == *index)
+        };
+        if !indexes.iter().all(has) {
+            wanted.push(served.stream.clone());
+        }
+    }
+    let mut copies =
+        mirrored_positions(topics.node(), group, &wanted).await.map_err(Refusal::of_coordinator)?;
+    copies.retain(|copy| !own.iter().any(|commit| commit.has_partition_of(copy)));
+    own.extend(copies);
+    Ok(own)
 }
 
 fn committed_partitions(topics: &Topics, stored: &[Commit]) -> Vec<(TopicName, Vec<i32>)> {
@@ -143,8 +243,8 @@ pub(super) async fn delete(
     request: OffsetDeleteRequest,
 ) -> OffsetDeleteResponse {
     let deleted = async {
-        let name = (&topics.by.caller, &**request.group_id);
-        let (group, entry) = coordinator.apply(name, |group, _| Ok(group.clone())).await?;
+        let consumer = coordinator.find(&topics.by, &request.group_id, Intent::Change).await?;
+        let (group, entry) = coordinator.apply_to(consumer, |group, _| Ok(group.clone())).await?;
         let consumers = coordinator.consumers();
         let mut commits =
             consumers.positions(&entry.consumer).await.map_err(Refusal::of_coordinator)?;
@@ -188,7 +288,7 @@ fn is_subscribed(group: &Group, topic: &str) -> bool {
     subscriptions.any(|(_, bytes)| bytes.windows(name.len()).any(|part| part == name))
 }
 
-/// Lists the client's groups. Clients ask every broker, so only the coordinator has any.
+/// Lists the groups that the client sees. It asks every broker, so only the coordinator has any.
 pub(super) async fn list_groups(
     (coordinator, topics): Context<'_>,
     request: ListGroupsRequest,
@@ -196,17 +296,20 @@ pub(super) async fn list_groups(
     if coordinator.consumers().group_table().is_some() && coordinator.check_here().is_err() {
         return ListGroupsResponse::default();
     }
-    let stored =
-        coordinator.consumers().names(&topics.by.caller).await.map_err(Refusal::of_coordinator);
-    let names = stored.iter().flatten().cloned().chain(coordinator.names(&topics.by.caller));
-    let names = BTreeSet::from_iter(names);
+    let caller = &topics.by.caller;
+    let stored = coordinator.consumers().keys(caller).await.map_err(Refusal::of_coordinator);
+    let keys = stored.iter().flatten().cloned().chain(coordinator.keys()).collect();
+    let passes = |filter: &[StrBytes], value: &str| {
+        filter.is_empty() || filter.iter().any(|wanted| wanted.eq_ignore_ascii_case(value))
+    };
     let mut groups = Vec::new();
-    for name in names {
-        let state = coordinator.peek(&topics.by.caller, &name, state).await;
-        let wanted = &request.states_filter;
-        if wanted.is_empty() || wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(state)) {
+    for (name, key) in coordinator.consumers().rights(caller).listed(keys) {
+        let (state, kind) =
+            coordinator.peek(&key, |group| (state(group), protocol_type(group))).await;
+        if passes(&request.states_filter, state) && passes(&request.types_filter, GROUP_TYPE) {
             let group = ListedGroup::default().with_group_id(GroupId(name.into()));
-            groups.push(group.with_protocol_type("consumer".into()).with_group_state(state.into()));
+            let group = group.with_protocol_type(kind).with_group_state(state.into());
+            groups.push(group.with_group_type(GROUP_TYPE.into()));
         }
     }
     ListGroupsResponse::default().with_groups(groups).with_error_code(code(&stored))
@@ -219,8 +322,8 @@ pub(super) async fn delete_groups(
     let mut results = Vec::new();
     for name in request.groups_names {
         let deleted = async {
-            let (phase, entry) =
-                coordinator.apply((&topics.by.caller, &name), |it, _| Ok(it.phase())).await?;
+            let group = coordinator.find(&topics.by, &name, Intent::Change).await?;
+            let (phase, entry) = coordinator.apply_to(group, |it, _| Ok(it.phase())).await?;
             if phase != Phase::Empty {
                 return Err(Refusal::new(Code::NonEmptyGroup, "the group has members"));
             }

@@ -21,10 +21,9 @@ use alluvium_runtime::ingest::{AppendAck, ClientRows};
 use alluvium_service::append::{RecordRows, bad_record};
 use bytes::Bytes;
 use kafka_protocol::ResponseError as Code;
+use kafka_protocol::messages::produce_request::PartitionProduceData;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
-use kafka_protocol::messages::{
-    InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse,
-};
+use kafka_protocol::messages::{InitProducerIdResponse, ProduceRequest, ProduceResponse};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use xxhash_rust::xxh3::xxh3_64;
@@ -40,30 +39,25 @@ use super::topics::{self, Topics};
 pub(super) struct Failures(Arc<Mutex<BTreeMap<(StreamId, PartitionNumber), Numbering>>>);
 
 /// A batch as it was sent, and its destination.
-struct Sent {
+pub(super) struct Sent {
     served: Arc<ServedStream>,
-    partition: PartitionNumber,
+    pub partition: PartitionNumber,
     bytes: Bytes,
     /// The numbers in the batch, once it has been decoded.
     numbering: Option<Numbering>,
     /// True once a partition has said that it does not know the producer.
     resumes: bool,
+    /// The time of its arrival, in milliseconds.
+    arrived_at: i64,
 }
 
 /// A task that awaits an ack, and so frees the batch's share of the append budget in any case.
 type InFlight = JoinHandle<std::result::Result<AppendAck, AppendError>>;
 
 /// Gives an idempotent producer a random id. Partitions learn of it with its first batch.
-pub(super) fn init_producer(
-    topics: &Topics,
-    request: &InitProducerIdRequest,
-) -> InitProducerIdResponse {
-    let id = match request.transactional_id {
-        Some(_) => Err(Refusal::of_transactions()),
-        None => {
-            check_version(topics, Code::CoordinatorLoadInProgress).map(|()| clock::random_id() >> 1)
-        }
-    };
+pub(super) fn init_producer(topics: &Topics) -> InitProducerIdResponse {
+    let id =
+        check_version(topics, Code::CoordinatorLoadInProgress).map(|()| clock::random_id() >> 1);
     let response = InitProducerIdResponse::default().with_error_code(code(&id));
     response.with_producer_id(id.map_or(-1, u64::cast_signed).into()).with_producer_epoch(0)
 }
@@ -83,17 +77,10 @@ pub(super) async fn submit(
 ) -> impl Future<Output = ProduceResponse> + Send + use<> {
     let mut submitted = Vec::new();
     for topic in request.topic_data {
-        let served = match request.transactional_id {
-            Some(_) => Err(Refusal::of_transactions()),
-            None => topics.open(&topic.name, Privilege::Insert).await,
-        };
+        let served = topics.open(&topic.name, Privilege::Insert).await;
         let mut batches = Vec::new();
         for data in topic.partition_data {
-            let sent = served.clone().and_then(|served| {
-                let partition = topics::partition(&served, data.index)?;
-                let bytes = data.records.unwrap_or_default();
-                Ok(Sent { served, partition, bytes, numbering: None, resumes: false })
-            });
+            let sent = served.clone().and_then(|served| Sent::new(served, &data));
             batches.push(match sent {
                 Ok(mut sent) => {
                     let started = Box::pin(sent.start(topics)).await;
@@ -110,12 +97,14 @@ pub(super) async fn submit(
         for (name, batches) in submitted {
             let mut partitions = Vec::new();
             for (index, batch) in batches {
+                let time = batch.as_ref().ok().and_then(|(_, sent)| sent.append_time());
                 let offset = match batch {
                     Ok((started, sent)) => sent.finish(&topics, started, &failures).await,
                     Err(refusal) => Err(refusal),
                 };
                 let response = PartitionProduceResponse::default().with_error_code(code(&offset));
                 let response = response.with_error_message(message(&offset)).with_index(index);
+                let response = response.with_log_append_time_ms(time.unwrap_or(-1));
                 partitions.push(response.with_base_offset(offset.unwrap_or(-1)));
             }
             let response = TopicProduceResponse::default().with_name(name);
@@ -130,13 +119,42 @@ pub(super) fn has_failed(response: &ProduceResponse) -> bool {
 }
 
 impl Sent {
-    async fn start(&mut self, topics: &Topics) -> Result<InFlight> {
-        let records::Batch { producer, records } = records::decode(&self.bytes)?;
-        self.numbering = producer;
+    pub fn new(served: Arc<ServedStream>, data: &PartitionProduceData) -> Result<Sent> {
+        let partition = topics::partition(&served, data.index)?;
+        let bytes = data.records.clone().unwrap_or_default();
+        Ok(Sent {
+            served,
+            partition,
+            bytes,
+            numbering: None,
+            resumes: false,
+            arrived_at: clock::now().0.div_euclid(1_000),
+        })
+    }
+
+    /// Returns the time that the records get in place of their own, if the topic says so.
+    pub fn append_time(&self) -> Option<i64> {
+        self.served.stream.definition.schema.topic().has_append_times().then_some(self.arrived_at)
+    }
+
+    pub fn decode(&mut self) -> Result<records::Batch> {
+        let batch = records::decode(&self.bytes)?;
+        self.numbering = batch.producer;
         let bytes_max = configs::batch_bytes_max(&self.served.stream.definition);
         if let Some(limit) = bytes_max.filter(|limit| *limit < self.bytes.len()) {
             let reason = format!("the topic's max.message.bytes is {limit}");
             return Err(Refusal::new(Code::MessageTooLarge, reason));
+        }
+        Ok(batch)
+    }
+
+    async fn start(&mut self, topics: &Topics) -> Result<InFlight> {
+        let records::Batch { producer, is_transactional, records } = self.decode()?;
+        if is_transactional {
+            return Err(Refusal::new(
+                Code::InvalidRecord,
+                "the request lacks the transactional id",
+            ));
         }
         let (partition, count) = (self.partition, records.len());
         let stamp = producer.map(|(id, epoch, first)| {
@@ -154,8 +172,9 @@ impl Sent {
         Ok(tokio::spawn(async move { appends.acknowledged(submitted, None).await }))
     }
 
-    async fn rows(&self, topics: &Topics, records: Vec<Record>) -> Result<ClientRows> {
+    pub async fn rows(&self, topics: &Topics, mut records: Vec<Record>) -> Result<ClientRows> {
         let schema = &self.served.stream.definition.schema;
+        configs::admit(schema.topic(), &mut records, self.arrived_at)?;
         if schema.is_raw() {
             let mut times = records.iter().filter_map(|record| record.timestamp);
             if schema.position("timestamp").is_some() && times.any(|ms| raw::micros(ms).is_none()) {
@@ -217,9 +236,11 @@ impl Sent {
             error => error.into(),
         })?;
         failures.0.lock().remove(&key);
-        let definition = &self.served.stream.definition;
-        let is_placed = definition.partition_by.is_empty() || definition.partitions == 1;
-        let offsets = ack.partitions.first().and_then(|it| it.offsets).filter(|_| is_placed);
+        // The records have the offsets that the client computes only if all are in its partition.
+        let own = ack.partitions.iter().find(|part| part.partition == self.partition);
+        let offsets = own
+            .and_then(|part| part.offsets)
+            .filter(|(first, end)| end.since(*first) == ack.event_count);
         Ok(offsets.map_or(-1, |(first, _)| first.0.cast_signed()))
     }
 }

@@ -3,15 +3,14 @@
 //! The decoder of `kafka-protocol` trusts counts, decompresses without a bound and merges headers
 //! of the same name, so records are read and written here.
 
-use std::io::Read;
-
 use alluvium_connectors::kafka::Record;
 use alluvium_formats::rows::BATCH_BYTES_MAX;
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use bytes::{Buf, BufMut, Bytes};
 use kafka_protocol::ResponseError as Code;
 use prost::encoding::{decode_varint, encode_varint};
 
+use super::compression::{Codec, unpack};
 use super::refusal::{Refusal, Result};
 
 /// The most records in a batch, and the most headers in all of them.
@@ -26,14 +25,9 @@ const HEADER_BYTES: usize = 61;
 
 /// The parts of the attributes.
 const COMPRESSION: i16 = 0x07;
-const TRANSACTIONAL_OR_CONTROL: i16 = 0x30;
-
-/// The start of Snappy in the framing of Java's library, which two version numbers follow.
-const XERIAL: &[u8] = b"\x82SNAPPY\0";
-
-/// The base-2 logarithm of the largest window of zstd, which its highest level names. The
-/// decoder reserves that much memory, but touches only as much as it decodes.
-const ZSTD_WINDOW_LOG_MAX: u32 = 27;
+const LOG_APPEND_TIME: u8 = 0x08;
+const TRANSACTIONAL: i16 = 0x10;
+const CONTROL: i16 = 0x20;
 
 /// The id and epoch of an idempotent producer, and the sequence number of a batch's first record.
 pub(super) type Numbering = (i64, i16, u32);
@@ -42,6 +36,7 @@ pub(super) type Numbering = (i64, i16, u32);
 #[derive(Debug)]
 pub(super) struct Batch {
     pub producer: Option<Numbering>,
+    pub is_transactional: bool,
     /// At least one record. Their offsets count from 0.
     pub records: Vec<Record>,
 }
@@ -63,8 +58,8 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Batch> {
     let (base_time, _max_time) = (header.get_i64(), header.get_i64());
     let producer = (header.get_i64(), header.get_i16(), header.get_u32());
     let count = header.get_u32() as usize;
-    if attributes & TRANSACTIONAL_OR_CONTROL != 0 {
-        return Err(Refusal::of_transactions());
+    if attributes & CONTROL != 0 {
+        return Err(Refusal::new(Code::InvalidRecord, "a client cannot write control records"));
     }
     let invalid = |error| Refusal::new(Code::InvalidRecord, format!("invalid batch: {error}"));
     let unpacked = unpack(attributes & COMPRESSION, packed).map_err(invalid)?;
@@ -74,42 +69,8 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Batch> {
         return Err(Refusal::new(Code::MessageTooLarge, reason));
     };
     let records = read_records(&unpacked, count, base_time).map_err(invalid)?;
-    Ok(Batch { producer: Some(producer).filter(|(id, ..)| 0 <= *id), records })
-}
-
-/// Decompresses records, and stops soon after the limit of a batch. `None` is beyond it.
-fn unpack(compression: i16, packed: Bytes) -> anyhow::Result<Option<Bytes>> {
-    let reader: Box<dyn Read> = match compression {
-        0 => return Ok(Some(packed)),
-        1 => Box::new(flate2::bufread::MultiGzDecoder::new(&packed[..])),
-        2 => return unpack_snappy(&packed),
-        3 => Box::new(lz4_flex::frame::FrameDecoder::new(&packed[..])),
-        4 => {
-            let mut decoder = zstd::Decoder::with_buffer(&packed[..])?;
-            decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
-            Box::new(decoder)
-        }
-        other => bail!("compression {other} is unknown"),
-    };
-    let mut unpacked = Vec::new();
-    reader.take(BATCH_BYTES_MAX as u64 + 1).read_to_end(&mut unpacked)?;
-    Ok(Some(unpacked.into()))
-}
-
-fn unpack_snappy(packed: &[u8]) -> anyhow::Result<Option<Bytes>> {
-    let framed = packed.strip_prefix(XERIAL).and_then(|rest| rest.get(8..));
-    let (mut rest, mut unpacked) = (framed.unwrap_or(packed), Vec::new());
-    while !rest.is_empty() {
-        let length = if framed.is_some() { rest.try_get_u32()? as usize } else { rest.len() };
-        let block = rest.split_off(..length).context("a block ends too early")?;
-        let (start, length) = (unpacked.len(), snap::raw::decompress_len(block)?);
-        if BATCH_BYTES_MAX < start + length {
-            return Ok(None);
-        }
-        unpacked.resize(start + length, 0);
-        snap::raw::Decoder::new().decompress(block, &mut unpacked[start..])?;
-    }
-    Ok(Some(unpacked.into()))
+    let is_transactional = attributes & TRANSACTIONAL != 0;
+    Ok(Batch { producer: Some(producer).filter(|(id, ..)| 0 <= *id), is_transactional, records })
 }
 
 fn read_records(all: &Bytes, count: usize, base_time: i64) -> anyhow::Result<Vec<Record>> {
@@ -155,7 +116,7 @@ pub(super) fn encode(out: &mut Vec<u8>, (first, end): (i64, i64), records: &[Rec
     out.put_i64(first);
     // The length, no leader epoch, the version, the checksum and no attributes.
     out.put_slice(&[0, 0, 0, 0, 255, 255, 255, 255, 2, 0, 0, 0, 0, 0, 0]);
-    out.put_i32(i32::try_from(end - 1 - first).expect("a read covers thousands of offsets"));
+    out.put_i32(i32::try_from(end - 1 - first).expect("the caller limits the range"));
     out.put_i64(base_time);
     out.put_i64(records.iter().map(time).max().unwrap_or(-1));
     // No producer id, epoch or sequence number.
@@ -177,6 +138,32 @@ pub(super) fn encode(out: &mut Vec<u8>, (first, end): (i64, i64), records: &[Rec
         put_sized(out, Some(&body));
     }
     seal(&mut out[start..]);
+}
+
+/// Marks an encoded batch whose records all have the same time, which is that of their append.
+pub(super) fn mark_append_time(batch: &mut [u8]) {
+    batch[CHECKSUM_AT + 5] |= LOG_APPEND_TIME;
+    seal(batch);
+}
+
+/// Compresses the records of each of these encoded batches.
+pub(super) fn compress(mut batches: &[u8], codec: Codec) -> std::io::Result<Vec<u8>> {
+    let mut out = Vec::new();
+    while !batches.is_empty() {
+        let length = LENGTH_AT + 4 + (&batches[LENGTH_AT..]).get_u32() as usize;
+        let (header, records) = batches[..length].split_at(HEADER_BYTES);
+        batches = &batches[length..];
+
+        let start = out.len();
+        out.extend_from_slice(header);
+        // A batch that only skips offsets has no codec, as in Kafka.
+        if !records.is_empty() {
+            codec.pack(records, &mut out)?;
+            out[start + CHECKSUM_AT + 5] |= codec.id();
+            seal(&mut out[start..]);
+        }
+    }
+    Ok(out)
 }
 
 /// Fills in the length and the checksum of a batch.

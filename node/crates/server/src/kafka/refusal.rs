@@ -1,9 +1,11 @@
 //! Errors as Kafka's clients understand them. The code decides whether a client retries.
 
 use alluvium_core::consumer_group::GroupError;
+use alluvium_core::transactional_producer::ProducerError;
 use alluvium_formats::rows::InvalidRows;
 use alluvium_query::{ErrorKind, SqlError};
 use alluvium_runtime::error::AppendError;
+use alluvium_service::kafka_transaction;
 use kafka_protocol::ResponseError as Code;
 use kafka_protocol::protocol::StrBytes;
 
@@ -24,10 +26,25 @@ impl Refusal {
         Refusal { code, reason: reason.to_string() }
     }
 
-    /// Returns the refusal of anything transactional. Clients take this code as final.
-    pub fn of_transactions() -> Refusal {
-        let reason = "transactions are not supported; unset transactional.id";
-        Refusal::new(Code::TransactionalIdAuthorizationFailed, reason)
+    /// Converts an error of a transaction. `retry` is the code on which the client repeats its
+    /// request, which is safe whether or not it has taken effect.
+    pub fn of_transaction(error: kafka_transaction::Error, retry: Code) -> Refusal {
+        use kafka_transaction::Error::{Append, Damaged, Producer, Read, Unsupported, Write};
+        tracing::debug!(%error, "a request of a transactional producer has failed");
+        match error {
+            Unsupported => Refusal::new(Code::TransactionalIdAuthorizationFailed, error),
+            Producer(error) => error.into(),
+            Append(error @ (AppendError::Invalid(_) | AppendError::Denied { .. })) => error.into(),
+            Append(_) | Write(_) | Read(_) | Damaged(_) => Refusal::new(retry, error),
+        }
+    }
+
+    /// Gives the refusal of a topic a code that clients retry when a coordinator returns it.
+    pub fn at_coordinator(self) -> Refusal {
+        match self.code {
+            Code::NotLeaderOrFollower => Refusal { code: Code::CoordinatorNotAvailable, ..self },
+            _ => self,
+        }
     }
 
     /// Converts an error of the tables in which groups and their offsets are kept.
@@ -35,6 +52,7 @@ impl Refusal {
         tracing::debug!(%error, "cannot reach the state of a consumer group");
         match error.kind() {
             ErrorKind::InvalidArgument => Refusal::new(Code::InvalidGroupId, error),
+            ErrorKind::Denied => Refusal::new(Code::GroupAuthorizationFailed, error),
             _ => Refusal::new(Code::CoordinatorNotAvailable, error),
         }
     }
@@ -70,6 +88,7 @@ impl From<AppendError> for Refusal {
             AppendError::OutOfSequence { .. } => Code::OutOfOrderSequenceNumber,
             AppendError::NotOwner { .. }
             | AppendError::NoMajority { .. }
+            | AppendError::Split
             | AppendError::Stopping => Code::NotLeaderOrFollower,
             AppendError::Lost | AppendError::InDoubt => Code::RequestTimedOut,
         };
@@ -104,5 +123,21 @@ impl From<GroupError> for Refusal {
             GroupError::Full => Code::GroupMaxSizeReached,
         };
         Refusal::new(code, code)
+    }
+}
+
+impl From<ProducerError> for Refusal {
+    fn from(error: ProducerError) -> Refusal {
+        let code = match error {
+            ProducerError::Unknown => Code::InvalidProducerIdMapping,
+            // Older clients lack PRODUCER_FENCED, and newer ones take this code for it.
+            ProducerError::Fenced => Code::InvalidProducerEpoch,
+            ProducerError::NotOpen => Code::InvalidTxnState,
+            ProducerError::OutOfSequence => Code::OutOfOrderSequenceNumber,
+            ProducerError::InvalidTimeout => Code::InvalidTransactionTimeout,
+            // On MESSAGE_TOO_LARGE, Java's producer would split the batch and try again.
+            ProducerError::TooLarge => Code::RecordListTooLarge,
+        };
+        Refusal::new(code, error)
     }
 }

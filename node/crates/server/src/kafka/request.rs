@@ -11,7 +11,7 @@ use kafka_protocol::messages::{self as m, ApiKey, RequestHeader};
 use kafka_protocol::protocol::Decodable;
 use prost::encoding::decode_varint;
 
-use self::Field::{Array, Blob, Fixed, Since, Tags, Text, Until};
+use self::Field::{Array, Blob, Fixed, Since, Text, Until, Values};
 
 /// The most elements in all arrays of a request. Each takes about 100 bytes once decoded.
 const ELEMENTS_MAX: usize = 100_000;
@@ -23,20 +23,22 @@ enum Field {
     Fixed(usize),
     Text,
     Blob,
-    /// The tagged fields of a flexible version.
-    Tags,
+    /// An array of structures. In a flexible version, each ends with tagged fields.
     Array(&'static [Field]),
+    /// An array of numbers or strings.
+    Values(&'static Field),
     /// A field from this version on.
     Since(i16, &'static Field),
     /// A field up to this version.
     Until(i16, &'static Field),
 }
 
-const TEXTS: Field = Array(&[Text]);
-const NUMBERS: Field = Array(&[Fixed(4)]);
+const TEXTS: Field = Values(&Text);
+const NUMBERS: Field = Values(&Fixed(4));
 const PARTITIONS: Field = Array(&[Text, NUMBERS]);
 const NAMED_BLOBS: Field = Array(&[Text, Blob]);
-const FETCHED: Field = Array(&[Fixed(16), Since(5, &Fixed(8)), Since(9, &Fixed(4))]);
+const FETCHED: Field =
+    Array(&[Fixed(16), Since(5, &Fixed(8)), Since(9, &Fixed(4)), Since(12, &Fixed(4))]);
 const COMMITTED: Field = Array(&[Fixed(12), Since(6, &Fixed(4)), Text]);
 
 /// Defines the list of requests, each with its type, its versions and its shape.
@@ -67,38 +69,56 @@ macro_rules! requests {
 }
 
 requests! {
-    ApiVersions(ApiVersionsRequest, 0..=3) = [];
+    ApiVersions(ApiVersionsRequest, 0..=4) = [];
     SaslHandshake(SaslHandshakeRequest, 0..=1) = [];
-    SaslAuthenticate(SaslAuthenticateRequest, 0..=1) = [];
-    Metadata(MetadataRequest, 0..=10) = [Array(&[Since(10, &Fixed(16)), Text, Since(9, &Tags)])];
-    DescribeCluster(DescribeClusterRequest, 0..=0) = [];
-    DescribeLogDirs(DescribeLogDirsRequest, 1..=1) = [PARTITIONS];
-    CreateTopics(CreateTopicsRequest, 2..=4) =
+    SaslAuthenticate(SaslAuthenticateRequest, 0..=2) = [];
+    Metadata(MetadataRequest, 0..=12) = [Array(&[Since(10, &Fixed(16)), Text])];
+    DescribeCluster(DescribeClusterRequest, 0..=1) = [];
+    DescribeLogDirs(DescribeLogDirsRequest, 1..=4) = [PARTITIONS];
+    CreateTopics(CreateTopicsRequest, 2..=7) =
         [Array(&[Text, Fixed(6), Array(&[Fixed(4), NUMBERS]), Array(&[Text, Text])])];
-    DeleteTopics(DeleteTopicsRequest, 1..=3) = [TEXTS];
-    DescribeConfigs(DescribeConfigsRequest, 1..=3) = [Array(&[Fixed(1), Text, TEXTS])];
-    IncrementalAlterConfigs(IncrementalAlterConfigsRequest, 0..=0) =
+    CreatePartitions(CreatePartitionsRequest, 0..=3) =
+        [Array(&[Text, Fixed(4), Array(&[NUMBERS])])];
+    DeleteTopics(DeleteTopicsRequest, 1..=6) =
+        [Until(5, &TEXTS), Since(6, &Array(&[Text, Fixed(16)]))];
+    DescribeConfigs(DescribeConfigsRequest, 1..=4) = [Array(&[Fixed(1), Text, TEXTS])];
+    DeleteRecords(DeleteRecordsRequest, 0..=2) = [Array(&[Text, Array(&[Fixed(12)])])];
+    AlterConfigs(AlterConfigsRequest, 0..=2) = [Array(&[Fixed(1), Text, Array(&[Text, Text])])];
+    IncrementalAlterConfigs(IncrementalAlterConfigsRequest, 0..=1) =
         [Array(&[Fixed(1), Text, Array(&[Text, Fixed(1), Text])])];
-    InitProducerId(InitProducerIdRequest, 0..=1) = [];
+    InitProducerId(InitProducerIdRequest, 0..=5) = [];
+    AddPartitionsToTxn(AddPartitionsToTxnRequest, 0..=3) = [Text, Fixed(10), PARTITIONS];
+    AddOffsetsToTxn(AddOffsetsToTxnRequest, 0..=4) = [];
+    TxnOffsetCommit(TxnOffsetCommitRequest, 0..=4) = [
+        Text, Text, Fixed(10), Since(3, &Fixed(4)), Since(3, &Text), Since(3, &Text),
+        Array(&[Text, Array(&[Fixed(12), Since(2, &Fixed(4)), Text])]),
+    ];
+    EndTxn(EndTxnRequest, 0..=4) = [];
     // Versions 0 to 2 fail to decode. An older librdkafka compresses only if they are listed.
-    Produce(ProduceRequest, 0..=8) = [Text, Fixed(6), Array(&[Text, Array(&[Fixed(4), Blob])])];
-    Fetch(FetchRequest, 4..=11) =
+    Produce(ProduceRequest, 0..=11) = [Text, Fixed(6), Array(&[Text, Array(&[Fixed(4), Blob])])];
+    // Later versions name a topic by its id alone, which the names of an older stream share.
+    Fetch(FetchRequest, 4..=12) =
         [Fixed(17), Since(7, &Fixed(8)), Array(&[Text, FETCHED]), Since(7, &PARTITIONS)];
-    ListOffsets(ListOffsetsRequest, 1..=5) =
+    ListOffsets(ListOffsetsRequest, 1..=9) =
         [Fixed(4), Since(2, &Fixed(1)), Array(&[Text, Array(&[Fixed(12), Since(4, &Fixed(4))])])];
-    FindCoordinator(FindCoordinatorRequest, 0..=2) = [];
-    JoinGroup(JoinGroupRequest, 0..=5) =
+    FindCoordinator(FindCoordinatorRequest, 0..=6) = [Since(4, &Fixed(1)), Since(4, &TEXTS)];
+    JoinGroup(JoinGroupRequest, 0..=9) =
         [Text, Fixed(4), Since(1, &Fixed(4)), Text, Since(5, &Text), Text, NAMED_BLOBS];
-    SyncGroup(SyncGroupRequest, 0..=3) = [Text, Fixed(4), Text, Since(3, &Text), NAMED_BLOBS];
-    Heartbeat(HeartbeatRequest, 0..=3) = [];
-    LeaveGroup(LeaveGroupRequest, 0..=3) = [Text, Since(3, &Array(&[Text, Text]))];
-    DescribeGroups(DescribeGroupsRequest, 0..=4) = [TEXTS];
-    OffsetCommit(OffsetCommitRequest, 2..=7) =
+    SyncGroup(SyncGroupRequest, 0..=5) =
+        [Text, Fixed(4), Text, Since(3, &Text), Since(5, &Text), Since(5, &Text), NAMED_BLOBS];
+    Heartbeat(HeartbeatRequest, 0..=4) = [];
+    LeaveGroup(LeaveGroupRequest, 0..=5) = [Text, Since(3, &Array(&[Text, Text, Since(5, &Text)]))];
+    DescribeGroups(DescribeGroupsRequest, 0..=5) = [TEXTS];
+    OffsetCommit(OffsetCommitRequest, 2..=9) =
         [Text, Fixed(4), Text, Since(7, &Text), Until(4, &Fixed(8)), Array(&[Text, COMMITTED])];
-    OffsetFetch(OffsetFetchRequest, 1..=5) = [Text, PARTITIONS];
+    OffsetFetch(OffsetFetchRequest, 1..=9) = [
+        Until(7, &Text),
+        Until(7, &PARTITIONS),
+        Since(8, &Array(&[Text, Since(9, &Text), Since(9, &Fixed(4)), PARTITIONS])),
+    ];
     OffsetDelete(OffsetDeleteRequest, 0..=0) = [Text, PARTITIONS];
-    ListGroups(ListGroupsRequest, 0..=4) = [Since(4, &TEXTS)];
-    DeleteGroups(DeleteGroupsRequest, 0..=1) = [TEXTS];
+    ListGroups(ListGroupsRequest, 0..=5) = [Since(4, &TEXTS), Since(5, &TEXTS)];
+    DeleteGroups(DeleteGroupsRequest, 0..=2) = [TEXTS];
 }
 
 /// Decodes a request. ApiVersions in an unknown version has no body; the client is told so.
@@ -133,18 +153,23 @@ impl Walk<'_> {
             Blob => self.length(4).and_then(|length| self.skip(length)),
             Array(element) => {
                 let count = self.length(4)?;
-                self.repeat(count, |walk| walk.fields(element))
+                self.repeat(count, |walk| walk.fields(element).and_then(|()| walk.tags()))
             }
-            Tags => {
-                let count = self.varint()?;
-                self.repeat(count, |walk| {
-                    let _tag = walk.varint()?;
-                    walk.varint().and_then(|length| walk.skip(length))
-                })
+            Values(value) => {
+                let count = self.length(4)?;
+                self.repeat(count, |walk| walk.fields(&[*value]))
             }
             Since(first, _) if self.version < first => Ok(()),
             Until(last, _) if last < self.version => Ok(()),
             Since(_, field) | Until(_, field) => self.fields(&[*field]),
+        })
+    }
+
+    fn tags(&mut self) -> Result<()> {
+        let count = if self.is_flexible { self.varint()? } else { 0 };
+        self.repeat(count, |walk| {
+            let _tag = walk.varint()?;
+            walk.varint().and_then(|length| walk.skip(length))
         })
     }
 

@@ -12,6 +12,7 @@ use alluvium_core::meta::version::TOPIC_OPTIONS;
 use alluvium_core::meta::{check_table_name, topics as names};
 use alluvium_core::stream::Stream;
 use alluvium_formats::sql::ddl;
+use alluvium_formats::topic_settings;
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_service::change_log::{log_of, view_of};
 use alluvium_service::client::{ClientContext, Protocol};
@@ -44,7 +45,8 @@ pub(super) struct Topics {
 
 /// Returns the partition that a client names, if the stream has it.
 pub(super) fn partition(served: &ServedStream, index: i32) -> Result<PartitionNumber> {
-    let number = u32::try_from(index).ok().filter(|it| *it < served.stream.definition.partitions);
+    let number =
+        u32::try_from(index).ok().filter(|it| *it < served.stream.definition.routed_partitions());
     let unknown = || Refusal::new(Code::UnknownTopicOrPartition, "there is no such partition");
     number.map(PartitionNumber).ok_or_else(unknown)
 }
@@ -60,8 +62,18 @@ impl Topics {
         names::resolve(&self.node().streams.catalog(), is_view, topic)
     }
 
-    /// Returns the name that a topic's stream has, or would get if the topic were created.
+    /// Like [`Topics::own_stream_name`], but a stream's name is an alias of its topic.
     async fn stream_name(&self, topic: &str) -> Result<String> {
+        let name = self.own_stream_name(topic).await?;
+        if self.resolve(topic).is_some() {
+            return Ok(name);
+        }
+        let alias = names::resolve_alias(&self.node().streams.catalog(), topic);
+        Ok(alias.filter(|alias| !is_internal(alias)).unwrap_or(name))
+    }
+
+    /// Returns the name that a topic's stream has, or would get if the topic were created.
+    async fn own_stream_name(&self, topic: &str) -> Result<String> {
         let invalid = |reason: String| Refusal::new(Code::InvalidTopicException, reason);
         check_topic(topic).map_err(|error| invalid(error.to_string()))?;
         let name = match self.resolve(topic) {
@@ -113,7 +125,7 @@ impl Topics {
         };
         let served = self.node().appends.stream(&stream).await?;
         // Another topic may just have taken the name that this missing one would get.
-        if served.stream.definition.schema.topic().name.as_ref().is_some_and(|own| own != topic) {
+        if has_other_name(&served, topic) && stream != topic {
             return Err(Refusal::new(Code::UnknownTopicOrPartition, "there is no such topic"));
         }
         Ok(served)
@@ -178,6 +190,16 @@ impl Topics {
         self.open(topic, if writes.is_ok() { Privilege::Insert } else { Privilege::Select }).await
     }
 
+    /// Like [`Topics::describe`], without aliases, for a request that can destroy records.
+    pub async fn describe_own(&self, topic: &str) -> Result<Arc<ServedStream>> {
+        let served = self.describe(topic).await?;
+        if has_other_name(&served, topic) {
+            let reason = "this is the name of a stream; use the name of its topic";
+            return Err(Refusal::new(Code::UnknownTopicOrPartition, reason));
+        }
+        Ok(served)
+    }
+
     pub async fn metadata(&self, request: MetadataRequest, version: i16) -> MetadataResponse {
         let (node, mut found) = (self.node(), Vec::new());
         // Version 0 asks for all topics with an empty list.
@@ -200,7 +222,8 @@ impl Topics {
         });
         let topics = found.into_iter().map(|(name, served)| {
             let topic = MetadataResponseTopic::default().with_error_code(code(&served));
-            let id = served.as_ref().ok().and_then(|served| topic_id(&served.stream).parse().ok());
+            let id =
+                served.as_ref().ok().and_then(|served| topic_id(self, &served.stream).parse().ok());
             let topic = topic.with_topic_id(id.unwrap_or_default());
             let partitions = served.map(|served| self.partitions(&all, &served));
             topic.with_name(Some(name)).with_partitions(partitions.unwrap_or_default())
@@ -231,7 +254,8 @@ impl Topics {
         brokers: &BTreeMap<NodeId, Address>,
         served: &ServedStream,
     ) -> Vec<MetadataResponsePartition> {
-        let partitions = served.stream.partitions().map(|(number, group)| {
+        let routed = served.stream.definition.routed_partitions() as usize;
+        let partitions = served.stream.partitions().take(routed).map(|(number, group)| {
             let (leader, replicas) =
                 (self.brokers.leader(brokers, group), self.brokers.replicas(group));
             let live = replicas.iter().filter(|node| brokers.contains_key(node));
@@ -275,7 +299,7 @@ impl Topics {
 
     async fn validate(&self, topic: &CreatableTopic) -> Result<()> {
         self.create_statement(topic).await?;
-        match self.describe(&topic.name).await {
+        match self.describe_own(&topic.name).await {
             Ok(_) => Err(Refusal::new(Code::TopicAlreadyExists, "the topic exists already")),
             Err(Refusal { code: Code::UnknownTopicOrPartition, .. }) => Ok(()),
             Err(refusal) => Err(refusal),
@@ -287,18 +311,20 @@ impl Topics {
     async fn create_statement(&self, topic: &CreatableTopic) -> Result<String> {
         let count = i32::try_from(topic.assignments.len()).unwrap_or(i32::MAX);
         let mut options = format!("partitions = {}", topic.num_partitions.max(count).max(1));
-        if 3 < topic.replication_factor {
-            options += &format!(", replicas = {}", topic.replication_factor);
-        }
         let mut settings = Settings::default();
         for config in &topic.configs {
             settings.set(&config.name, config.value.as_deref())?;
         }
-        options += &format!(", {}", settings.retention_option());
-        let name = ddl::qualified(&self.stream_name(&topic.name).await?);
+        settings.check_storage(self, &Settings::default())?;
+        let replicas = u64::try_from(topic.replication_factor).ok().max(settings.0.replicas_min());
+        if let Some(count @ 4..) = replicas {
+            options += &format!(", replicas = {count}");
+        }
+        let [retention, others] = topic_settings::options(&settings.0);
+        options += &format!(", {retention}");
+        let name = ddl::qualified(&self.own_stream_name(&topic.name).await?);
         if self.stores_options() {
-            options +=
-                &format!(", topic = '{}', {}", topic.name.as_str(), settings.others_option());
+            options += &format!(", topic = '{}', {others}", topic.name.as_str());
         }
         Ok(format!("CREATE STREAM {name} ({}) WITH ({options})", raw::COLUMNS))
     }
@@ -308,9 +334,10 @@ impl Topics {
         for topic in request.topic_names {
             let drop = async {
                 self.catch_up().await?;
-                self.describe(&topic).await?;
-                let name = ddl::qualified(&self.stream_name(&topic).await?);
-                self.run(format!("DROP STREAM {name}")).await
+                self.describe_own(&topic).await?;
+                let name = ddl::qualified(&self.own_stream_name(&topic).await?);
+                self.run(format!("DROP STREAM {}", alluvium_formats::sql::ddl::table_name(&name)))
+                    .await
             };
             let result = DeletableTopicResult::default().with_error_code(code(&drop.await));
             results.push(result.with_name(Some(topic)));
@@ -329,8 +356,14 @@ impl Topics {
     }
 }
 
-/// Returns the id of a stream's topic, as the hex digits of a UUID.
-fn topic_id(stream: &Stream) -> String {
-    let identity = [stream.id.0.to_le_bytes(), stream.created_at.0.to_le_bytes()];
-    format!("{:032x}", xxh3_128(identity.as_flattened()))
+fn has_other_name(served: &ServedStream, topic: &str) -> bool {
+    served.stream.definition.schema.topic().name.as_ref().is_some_and(|own| own != topic)
+}
+
+/// Returns the id of a stream's topic, as the hex digits of a UUID. A restore changes it, because
+/// the offsets after the backup are then assigned again.
+pub(super) fn topic_id(topics: &Topics, stream: &Stream) -> String {
+    let cluster = topics.brokers.node.cluster.id();
+    let identity = format!("{cluster}/{}/{}", stream.id.0, stream.created_at.0);
+    format!("{:032x}", xxh3_128(identity.as_bytes()))
 }

@@ -74,12 +74,11 @@ fn send_all(
     let mut reader =
         EventReader::new(log.clone(), schema.clone(), start).map_err(|error| error.to_string())?;
     while reader.offset() < end {
-        let Some(batch) = reader.next(ROWS_MAX).map_err(|error| error.to_string())? else {
+        let Some(batch) = reader.next_before(end, ROWS_MAX).map_err(|error| error.to_string())?
+        else {
             return Err(format!("the event log ends before offset {end}"));
         };
-        let wanted = end.since(batch.first).min(batch.rows.num_rows() as u64);
-        let rows = batch.rows.slice(0, usize::try_from(wanted).unwrap_or(usize::MAX));
-        let payload = rows::encode_payload(&rows);
+        let payload = rows::encode_payload(&batch.rows);
         if !send(Part::Rows(proto::ScanRows { first: batch.first.0, payload })) {
             return Ok(());
         }

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use alluvium_base::{clock, trace};
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{Epoch, GroupId, NodeId, ProducerId, SegmentId, Term};
 use alluvium_core::meta::{MetaCommand, MetaOutcome};
 use alluvium_core::replica::Envelope;
@@ -597,7 +598,7 @@ fn submit_part(
     };
     let span = trace::for_node("take a part", request.traceparent.as_deref());
     let append = Append::received(part, rows, request.payload, Arc::new(permit), reply);
-    let append = Append { span, ..append };
+    let append = Append { span, routing: Routing(request.routing), ..append };
     debug_assert_eq!(append.origin, Origin::Peer);
     partition.append_here(append)
 }

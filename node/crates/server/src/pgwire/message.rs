@@ -307,12 +307,17 @@ impl Backend {
     fn fields(&mut self, kind: u8, fault: &Fault) {
         self.message(kind, |body| {
             let place = fault.place.map(|place| place.to_string());
+            let violation = alluvium_query::Violation::of(fault.state, &fault.message);
+            let violation = violation.as_ref();
             let fields = [
                 (b'S', Some(fault.severity)),
                 (b'V', Some(fault.severity)),
                 (b'C', Some(fault.state)),
                 (b'M', Some(fault.message.as_str())),
                 (b'P', place.as_deref()),
+                (b'D', violation.and_then(|violation| violation.detail.as_deref())),
+                (b't', violation.map(|violation| violation.table)),
+                (b'n', violation.map(|violation| violation.constraint)),
             ];
             for (field, text) in fields {
                 if let Some(text) = text {

@@ -35,6 +35,7 @@ use alluvium_net::connection::limits::CloseReason;
 use alluvium_net::connection::{Conn, ListenerKind};
 use alluvium_net::listener::Acceptor;
 use alluvium_service::auth::Origin;
+use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
@@ -123,6 +124,7 @@ struct Client {
 impl Client {
     /// Serves one connection. I/O errors are dropped, since there is no client left to report to.
     async fn serve(self, conn: Conn) {
+        let Ok(conn) = conn.on_current_runtime() else { return };
         let connection = conn.caller().clone();
         let begun = startup::begin(Wire::new(conn), self.state.tls());
         match tokio::time::timeout(STARTUP_MAX, begun).await {
@@ -172,7 +174,7 @@ impl Client {
                     let (key, cancelled) = self.keys.give();
                     let session =
                         Session::new(node.clone(), caller, wire, cancelled, self.stopped.clone());
-                    let ended = session.serve(&hello, key).await;
+                    let ended = session.serve(&hello, key).boxed().await;
                     self.keys.0.lock().remove(&key);
                     return ended;
                 }

@@ -2,7 +2,7 @@
 
 use alluvium_formats::calendar::MICROS_PER_DAY;
 use alluvium_formats::postgres::numbers;
-use alluvium_formats::postgres::types::{PG_TYPES, PgType, UUID, pg_type};
+use alluvium_formats::postgres::types::{JSONB, PG_TYPES, PgType, UUID, pg_type};
 use alluvium_formats::uuid::Uuid;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{
@@ -17,6 +17,8 @@ use bytes::{BufMut, BytesMut};
 use super::message::{Backend, FieldDescription};
 use super::style::Style;
 
+/// The byte before the text of a binary `jsonb`.
+const JSONB_VERSION: u8 = 1;
 /// The days from 1970-01-01 to 2000-01-01, the epoch of binary dates and timestamps.
 const EPOCH_DAYS: i32 = 10_957;
 
@@ -306,6 +308,10 @@ fn binary(cell: &Cell<'_>, oid: u32, style: &Style, out: &mut BytesMut) {
         Cell::UInt(value) => numbers::put_numeric(out, &value.to_string()),
         Cell::Real(value) => out.put_f32(*value),
         Cell::Double(value) => out.put_f64(*value),
+        Cell::Text(text) if oid == JSONB => {
+            out.put_u8(JSONB_VERSION);
+            out.put_slice(text.as_bytes());
+        }
         Cell::Text(text) => match (oid == UUID).then(|| Uuid::parse(text)).flatten() {
             Some(Uuid(bytes)) => out.put_slice(&bytes),
             None => out.put_slice(text.as_bytes()),

@@ -1,4 +1,4 @@
-//! Keeps clients from writing to a table that a source keeps equal to PostgreSQL's.
+//! Keeps clients from writing to a copy of a PostgreSQL table, or to the mirror of a topic.
 
 use alluvium_core::stream::Stream;
 use alluvium_runtime::error::AppendError;
@@ -7,7 +7,7 @@ use super::AppendService;
 
 impl AppendService {
     /// Fails if only a source may write to a stream.
-    pub(super) async fn check_not_copy(&self, stream: &Stream) -> Result<(), AppendError> {
+    pub(crate) async fn check_not_copy(&self, stream: &Stream) -> Result<(), AppendError> {
         if self.copy_refusal(stream).is_none() {
             return Ok(());
         }
@@ -19,7 +19,8 @@ impl AppendService {
     }
 
     pub(super) fn copy_refusal(&self, stream: &Stream) -> Option<String> {
-        if !stream.definition.schema.is_table() {
+        let schema = &stream.definition.schema;
+        if !schema.is_table() && !schema.is_raw() {
             return None;
         }
         self.source().ok()?.copy_refusal(&stream.definition.name)

@@ -20,10 +20,11 @@ use super::intake::refusal;
 use crate::client::ClientContext;
 
 /// The part of a batch's append that remains once its events for a table have been checked.
-pub(super) struct Settlement {
-    engine: Engine,
-    table: Arc<Stream>,
-    checked: CheckedEvents,
+pub(super) enum Settlement {
+    /// The events that meet another writer's are written again.
+    Conditional { engine: Engine, table: Arc<Stream>, checked: CheckedEvents },
+    /// The rows have committed, so only the ack is awaited.
+    Committed { is_duplicate: bool },
 }
 
 /// The good rows of a batch, after they were handed to their partitions.
@@ -79,7 +80,14 @@ impl AppendService {
         }
         let checked = checked.map_err(before_append)?;
         let events = checked.events.clone();
-        Ok((events, is_table.then(|| Settlement { engine, table: Arc::clone(stream), checked })))
+        Ok((
+            events,
+            is_table.then(|| Settlement::Conditional {
+                engine,
+                table: Arc::clone(stream),
+                checked,
+            }),
+        ))
     }
 }
 
@@ -113,12 +121,21 @@ impl HandedOver {
 impl Settlement {
     async fn settle(self, pending: PendingAppend) -> Result<AppendAck, AppendError> {
         let mut ack = pending.acknowledged(None).await?;
+        let (engine, table, checked) = match self {
+            Settlement::Conditional { engine, table, checked } => (engine, table, checked),
+            Settlement::Committed { is_duplicate } => {
+                // The partitions know even a new batch from its transaction.
+                ack.duplicate = is_duplicate;
+                ack.partitions.iter_mut().for_each(|part| part.duplicate = is_duplicate);
+                return Ok(ack);
+            }
+        };
         let appended = Vec::from_iter(
             ack.partitions
                 .iter()
                 .filter_map(|part| part.offsets.map(|(first, end)| (part.partition, first..end))),
         );
-        match self.engine.settle_events(&self.table, self.checked, &appended).await {
+        match engine.settle_events(&table, checked, &appended).await {
             Ok(written) => ack.frontier.merge(&written),
             Err(error) if error.kind() == ErrorKind::Denied => {
                 let reason = format!(

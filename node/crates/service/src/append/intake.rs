@@ -44,6 +44,8 @@ pub struct Input {
     pub is_internal: bool,
     /// True for rows of the source that replicates into the table.
     pub is_replicated: bool,
+    /// The partition that gets the rows if the stream has no key, unless any may.
+    pub partition: Option<u32>,
 }
 
 impl From<ClientRows> for Input {
@@ -57,6 +59,7 @@ impl From<ClientRows> for Input {
             positions,
             is_internal: false,
             is_replicated: false,
+            partition: None,
         }
     }
 }
@@ -192,7 +195,11 @@ impl AppendService {
         keeps_going: bool,
     ) -> Result<Sifted, AppendError> {
         let computed = self.engine_of(by)?.computed_columns(&served.stream).map_err(refusal)?;
-        let (rows, is_inline) = (rows.clone(), rows.byte_count() <= INLINE_BYTES_MAX);
+        // A draw from a sequence blocks its thread.
+        let is_inline =
+            rows.byte_count() <= INLINE_BYTES_MAX && !schema.columns().iter().any(Column::draws);
+        let rows = rows.clone();
+        let observed = Arc::clone(&computed);
         let sift = move || {
             let intake = Intake::new(&schema).computing(computed.as_ref());
             let intake = if keeps_going { intake.keep_going() } else { intake };
@@ -207,6 +214,9 @@ impl AppendService {
             return Ok(sift()?);
         }
         match tokio::task::spawn_blocking(sift).await {
+            Ok(_) if observed.was_unavailable() => Err(AppendError::Busy {
+                reason: "the catalog could not supply values of a sequence",
+            }),
             Ok(sifted) => Ok(sifted?),
             Err(error) if error.is_cancelled() => Err(AppendError::Stopping),
             Err(error) => Err(refusal(format!("the rows could not be read: {error}"))),

@@ -19,9 +19,11 @@ mod dead_letters;
 mod guard;
 mod intake;
 mod load;
+mod mirrored;
 mod patience;
 pub mod producers;
 mod records;
+mod unique;
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -77,7 +79,7 @@ pub struct AppendService {
     ingest: Ingest,
     streams: Arc<Streams>,
     meta: Arc<MetaHandle>,
-    metrics: Arc<Metrics>,
+    pub(crate) metrics: Arc<Metrics>,
     /// The longest time for which [`Self::append_waiting`] retries.
     wait_max: Duration,
     /// The refusals of statements for lack of disk space.
@@ -285,10 +287,14 @@ impl AppendService {
         let (batch, settlement) = if input.is_internal {
             (batch, None)
         } else {
-            self.guard(by, &served, stamp, batch).await?
+            self.guard_or_commit(by, &served, stamp, batch).await?
         };
+        served.await_rerouting().await?;
         let split = match routing {
-            Routing::Forward => self.ingest.split(Arc::clone(&served), stamp, batch),
+            Routing::Forward => match input.partition {
+                Some(turn) => self.ingest.split_numbered(Arc::clone(&served), stamp, batch, turn),
+                None => self.ingest.split(Arc::clone(&served), stamp, batch),
+            },
             Routing::LocalOnly => self.ingest.split_here(Arc::clone(&served), stamp, batch)?,
         };
         let mut receipt = None;
@@ -359,7 +365,7 @@ impl AppendService {
         events: RecordBatch,
     ) -> Result<AppendAck, AppendError> {
         let permit = self.admit_statement(&events).await?;
-        self.ingest.place(table, partition, events).hand_over(permit)?.acknowledged(None).await
+        self.ingest.place(table, partition, events)?.hand_over(permit)?.acknowledged(None).await
     }
 
     /// Waits for capacity like [`Self::append_waiting`], and briefly for disk space, because a
@@ -475,6 +481,7 @@ pub fn sql_error(error: AppendError) -> SqlError {
         | AppendError::Refused { .. }
         | AppendError::NoMajority { .. }
         | AppendError::Suspended { .. }
+        | AppendError::Split
         | AppendError::Stopping => SqlError::unavailable(reason),
     }
 }
@@ -486,6 +493,7 @@ fn is_transient(appended: &Result<AppendAck, AppendError>) -> bool {
             AppendError::Busy { .. }
             | AppendError::NotOwner { .. }
             | AppendError::NoMajority { .. }
+            | AppendError::Split
             | AppendError::Lost,
         ) => true,
         Ok(_)

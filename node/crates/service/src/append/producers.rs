@@ -9,6 +9,7 @@
 //! epoch of a dropped producer is not used.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use alluvium_core::ids::{Epoch, ProducerId, Sequence};
 use alluvium_core::meta::{MetaCommand, MetaOutcome, check_producer_name, is_anonymous_producer};
@@ -101,7 +102,7 @@ impl AppendService {
                 return Err(ProducerError::Unavailable { reason });
             }
         };
-        let states = fence(&served, id, epoch).await?;
+        let states = self.fence_through_growth(served, id, epoch).await?;
         let expected = resume_range(states.iter().map(|state| state.next));
         let (next, end) = expected.ok_or(ProducerError::Forgotten)?;
         let position_of = |sequence: Sequence| {
@@ -111,6 +112,25 @@ impl AppendService {
         };
         let position = next.0.checked_sub(1).map(Sequence).and_then(position_of).unwrap_or(0);
         Ok(ProducerEpoch { id, epoch, next, end, position, next_position: position_of(next) })
+    }
+
+    /// Fences all partitions, and does so again if a new one may have inherited an older epoch.
+    async fn fence_through_growth(
+        &self,
+        mut served: Arc<ServedStream>,
+        id: ProducerId,
+        epoch: Epoch,
+    ) -> Result<Vec<ProducerState>, ProducerError> {
+        loop {
+            served = served.grown().await?;
+            let states = fence(&served, id, epoch).await;
+            if let Err(error) = self.meta.catch_up().await {
+                tracing::debug!(%error, "cannot bring the catalog up to date");
+            }
+            if served.grown().await?.partitions.len() == served.partitions.len() {
+                return states;
+            }
+        }
     }
 
     /// Appends a named producer's batch exactly once, however often the client sends it.

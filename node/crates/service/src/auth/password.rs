@@ -1,13 +1,15 @@
 //! Creates and checks password verifiers: SCRAM-SHA-256 (RFC 5802, RFC 7677) for the PostgreSQL
-//! protocol, and Argon2id for protocols that send the password itself.
+//! protocol, SCRAM-SHA-512 for Kafka's, and Argon2id for protocols that send the password itself.
 
 use std::num::NonZeroU32;
 use std::sync::LazyLock;
 
 use alluvium_base::clock;
-use alluvium_base::crypto::{constant_time_eq, hmac, pbkdf2, sha256};
+use alluvium_base::crypto::{
+    constant_time_eq, hmac, hmac_sha512, pbkdf2, pbkdf2_sha512, sha256, sha512,
+};
 use alluvium_core::meta::access::caller::Secret;
-use alluvium_core::meta::access::{KEY_BYTES, Verifiers};
+use alluvium_core::meta::access::{KEY_BYTES, Sha512Keys, Verifiers};
 use argon2::Argon2;
 use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
 
@@ -27,6 +29,7 @@ pub fn make(password: &Secret) -> Option<Verifiers> {
         stored_key,
         server_key,
         argon2: hash.to_string(),
+        sha512: Some(Box::new(sha512_keys(password, &salt))),
     })
 }
 
@@ -69,6 +72,16 @@ fn scram_keys(
     let salted = salted_password(password, salt, iterations);
     let client_key = hmac(&salted, b"Client Key");
     (sha256(&client_key), hmac(&salted, b"Server Key"))
+}
+
+/// Returns the keys of SCRAM-SHA-512. Kafka's clients do not normalize a password.
+fn sha512_keys(password: &Secret, salt: &[u8]) -> Sha512Keys {
+    let iterations = NonZeroU32::new(ITERATIONS).expect("the constant is not zero");
+    let salted = pbkdf2_sha512(password.expose().as_bytes(), salt, iterations);
+    Sha512Keys {
+        stored_key: sha512(&hmac_sha512(&salted, b"Client Key")),
+        server_key: hmac_sha512(&salted, b"Server Key"),
+    }
 }
 
 /// Returns the `ClientKey` of RFC 5802.

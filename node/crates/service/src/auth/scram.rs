@@ -1,10 +1,10 @@
-//! The server side of SCRAM-SHA-256 (RFC 5802, RFC 7677) for PostgreSQL and Kafka clients.
+//! The server side of SCRAM (RFC 5802, RFC 7677) for PostgreSQL and Kafka clients.
 //!
 //! Channel binding is not supported, and the caller finds the user name. The exchange
 //! runs to its end even if the user does not exist or has no password, so a client cannot
 //! distinguish these cases from a wrong password.
 
-use alluvium_base::crypto::{constant_time_eq, hmac, sha256};
+use alluvium_base::crypto::{constant_time_eq, hmac, hmac_sha512, sha256, sha512};
 use alluvium_core::meta::access::Verifiers;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -49,6 +49,27 @@ impl Exchange {
     /// Verifies the proof in the client's final message. If it is valid, returns the server's final
     /// message, which proves that the server holds the verifiers.
     pub fn end(self, client_final: &str) -> Option<String> {
+        let Verifiers { stored_key, server_key, .. } = &self.verifiers;
+        self.verify(client_final, stored_key, server_key, sha256, hmac)
+    }
+
+    /// Like [`Exchange::end`], for SCRAM-SHA-512.
+    pub fn end_sha512(self, client_final: &str) -> Option<String> {
+        // Without keys, the check takes as long and then fails.
+        let keys = self.verifiers.sha512.as_deref();
+        let stored_key = keys.map_or(&[0; 64], |keys| &keys.stored_key);
+        let server_key = keys.map_or(&[0; 64], |keys| &keys.server_key);
+        keys.and(self.verify(client_final, stored_key, server_key, sha512, hmac_sha512))
+    }
+
+    fn verify<const N: usize>(
+        &self,
+        client_final: &str,
+        stored_key: &[u8; N],
+        server_key: &[u8; N],
+        hash: fn(&[u8]) -> [u8; N],
+        hmac: fn(&[u8], &[u8]) -> [u8; N],
+    ) -> Option<String> {
         let (without_proof, proof) = client_final.rsplit_once(",p=")?;
         let mut parts = without_proof.split(',');
         let binding = parts.next()?.strip_prefix("c=")?;
@@ -58,16 +79,16 @@ impl Exchange {
             return None;
         }
         let signed = format!("{},{without_proof}", self.signed);
-        let signature = hmac(&self.verifiers.stored_key, signed.as_bytes());
+        let signature = hmac(stored_key, signed.as_bytes());
         let proof = BASE64.decode(proof).ok()?;
         if proof.len() != signature.len() {
             return None;
         }
         let client_key: Vec<u8> = proof.iter().zip(signature).map(|(a, b)| a ^ b).collect();
-        if !constant_time_eq(&sha256(&client_key), &self.verifiers.stored_key) {
+        if !constant_time_eq(&hash(&client_key), stored_key) {
             return None;
         }
-        let server = hmac(&self.verifiers.server_key, signed.as_bytes());
+        let server = hmac(server_key, signed.as_bytes());
         Some(format!("v={}", BASE64.encode(server)))
     }
 }
@@ -80,6 +101,7 @@ pub fn mock_verifiers(salt: Vec<u8>, key: [u8; 32]) -> Verifiers {
         stored_key: key,
         server_key: key,
         argon2: String::new(),
+        sha512: None,
     }
 }
 

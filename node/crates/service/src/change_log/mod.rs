@@ -70,6 +70,23 @@ pub fn view_of(node: &Node, stream: &str) -> Option<Arc<View>> {
     current.find(|view| view.definition.options.change_log.is_some_and(|log| log.id == id)).cloned()
 }
 
+/// Returns true if a subscriber of one generation may follow the steps of another. Without
+/// `history` it may do so only if the view has merely got other shards.
+fn spans(node: &Node, log: ChangeLog, generations: [ViewId; 2]) -> bool {
+    if !log.is_implicit() || generations[0] == generations[1] {
+        return true;
+    }
+    // The steps of the next generation can arrive before this node has learnt of the switch.
+    let views = node.views.catalog();
+    let logged = views.values().filter(|entry| {
+        entry.current.definition.options.change_log.is_some_and(|own| own.id == log.id)
+    });
+    logged.flat_map(|entry| entry.next.iter().chain([&entry.current])).any(|view| {
+        view.inherits_into_shards()
+            && generations.iter().all(|id| (view.id_in_plans()..=view.id).contains(id))
+    })
+}
+
 fn engine(node: &Node) -> Engine {
     node.statements.engine(&Caller::Unrestricted)
 }

@@ -109,9 +109,7 @@ impl Search<'_> {
         while caught_up.get().is_none_or(|it| it.elapsed().min(grown.elapsed()) < STALL_MAX) {
             // The view may get another generation meanwhile, which can read other streams.
             let view = self.view.present(self.node).map_err(|_| self.sender.ended())?;
-            if view.codec.layout() != self.view.codec.layout()
-                || view.log.is_implicit() && view.rows.id() != self.view.rows.id()
-            {
+            if view.codec.layout() != self.view.codec.layout() || !self.accepts(view.rows.id()) {
                 return Err(self.sender.ended());
             }
             if floor.as_ref().is_none_or(|(generation, _)| *generation != view.rows.id()) {
@@ -229,11 +227,15 @@ impl Search<'_> {
         });
         let step = step.ok_or_else(unknown)?;
         if step.layout != self.view.codec.layout()
-            || is_implicit && step.mark.generation != Some(self.view.rows.id())
+            || is_implicit && !step.mark.generation.is_some_and(|found| self.accepts(found))
         {
             return Err(self.replaced());
         }
         Ok(Start { log, records, step })
+    }
+
+    fn accepts(&self, generation: ViewId) -> bool {
+        super::spans(self.node, self.view.log, [self.view.rows.id(), generation])
     }
 
     fn replaced(&self) -> End {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use alluvium_core::ids::{Offset, ViewId};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::stream::Frontier;
+use alluvium_core::view::ChangeLog;
 use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::routing::Key;
 use alluvium_query::change_records::{Records, RowCodec, Step};
@@ -14,7 +15,7 @@ use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_views::dataflow::Changes;
 use arrow::compute::filter_record_batch;
 
-use super::{LoggedView, PARTITION};
+use super::{LoggedView, PARTITION, spans};
 use crate::client::ClientContext;
 use crate::node::Node;
 use crate::subscription::reader::{PartitionReader, Read};
@@ -26,8 +27,10 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Tail {
     reader: PartitionReader,
     codec: Arc<RowCodec>,
-    /// The generation with which the subscriptions to an implicit log end.
-    generation: Option<ViewId>,
+    node: Arc<Node>,
+    log: ChangeLog,
+    /// The generation with which the subscription has begun.
+    generation: ViewId,
     /// The offset of the next record.
     pub next: Offset,
 }
@@ -65,8 +68,14 @@ impl Tail {
     pub fn new(node: &Arc<Node>, log: &Arc<ServedStream>, view: &LoggedView, next: Offset) -> Tail {
         let by = ClientContext::new(Caller::Unrestricted, None);
         let reader = PartitionReader::new(node, &by, log, PARTITION);
-        let generation = view.log.is_implicit().then(|| view.rows.id());
-        Tail { reader, codec: Arc::clone(&view.codec), generation, next }
+        Tail {
+            reader,
+            codec: Arc::clone(&view.codec),
+            node: Arc::clone(node),
+            log: view.log,
+            generation: view.rows.id(),
+            next,
+        }
     }
 
     /// Returns the items of the next records, or `None` at the end of the log.
@@ -121,7 +130,8 @@ impl Tail {
     }
 
     fn continues_in(&self, step: &Step) -> bool {
-        step.mark.generation.is_some_and(|found| self.generation.is_none_or(|own| own == found))
+        let is_followed = |found| spans(&self.node, self.log, [self.generation, found]);
+        step.mark.generation.is_some_and(is_followed)
     }
 
     fn items(&self, records: &Records) -> Result<Vec<Item>, SqlError> {

@@ -12,6 +12,8 @@
 //! | `sink::postgres` | a view into PostgreSQL | the position that it commits there, or a comparison | the attempt beside that position, and an advisory lock |
 //! | `sink::files` | a stream into Parquet | the appends that its files list | files that are never replaced |
 //! | `source::kafka` | Kafka into a stream | the positions of its producers | their epochs |
+//! | `source::mirror` | the same, with its offsets | the ends of the stream | the producer's epoch |
+//! | `sink::records` | a raw stream into Kafka | the offsets of its group | its transactional id |
 //! | `sink::kafka` | a view into Kafka | a comparison | a check before each write |
 //! | `sink::webhook` | a stream or view into requests | its ledger | the producer's epoch, and a check before each request |
 
@@ -37,6 +39,7 @@ use crate::change_log::log_of;
 use crate::node::Node;
 
 pub(crate) use self::sink::webhook::ledger_of_sink;
+pub use self::source::mirrored_groups::{is_mirror, mirrored_positions};
 pub(crate) use self::source::postgres::PostgresSource;
 pub(crate) use self::source::writer::{is_producer_of, stream_of_producer};
 

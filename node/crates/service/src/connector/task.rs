@@ -152,8 +152,14 @@ impl Task {
             Method::Poll(interval) => source::postgres_comparison::poll(self, interval).await,
             Method::Load(interval, options) => source::files::run(self, interval, &options).await,
             Method::Mirror => sink::postgres::run(self).await,
+            Method::Forward(start) => Box::pin(sink::records::run(self, &start)).await,
+            Method::Consume(options) if options.is_mirror => {
+                Box::pin(source::mirror::run(self, &options.start)).await
+            }
             Method::Consume(options) => source::kafka::run(self, &options).await,
-            Method::Publish(key) => sink::kafka::run(self, key.as_deref()).await,
+            Method::Publish(key, delivery) => {
+                Box::pin(sink::kafka::run(self, key.as_deref(), delivery)).await
+            }
             Method::Post(options) => sink::webhook::run(self, &options).await,
             Method::Export(interval) => sink::files::run(self, interval).await,
             Method::ExportChanges(interval) => {

@@ -156,9 +156,11 @@ async fn round(
     let store = node.store.clone();
     let replicas = table.clone();
     let known = erased.starts.clone();
+    let copies = Arc::clone(dataflows);
     let erase = move || {
         let reached = erase_segments(&replicas, &known)?;
         if !reached.is_empty() || has_remote_changes {
+            views.iter().for_each(|view| copies.erase_blocks_later(*view));
             store.erase_deleted(&views)?;
         }
         Ok::<_, StoreError>(reached)

@@ -112,7 +112,7 @@ impl Erasure {
         self.predecessors = predecessors;
         let known = node.cluster.known();
         let streams = node.streams.catalog();
-        let expiring = streams.values().filter(|stream| stream.definition.retention.is_some());
+        let expiring = streams.values().filter(|stream| stream.definition.expires());
         let expiring = BTreeSet::from_iter(expiring.map(|stream| Some(stream.id)));
         let with_history = views.iter().map(|served| &served.view).filter(|view| {
             known.holds.history(view.id).is_some() || expiring.contains(&view.definition.folds)

@@ -13,6 +13,7 @@ use alluvium_core::ids::Offset;
 use alluvium_core::meta::MetaCommand;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::holds::InputVersion;
+use alluvium_core::meta::rounds::Run;
 use alluvium_core::view::View;
 use alluvium_dataflow::copies::{CopyStatus, Dataflows};
 use alluvium_query::{ErrorKind, SqlError};
@@ -48,6 +49,15 @@ const FIRST_TRIM: Duration = Duration::from_secs(5);
 /// Its fold thus keeps most of its speed, and each step combines more changes.
 const COMPANION_REST: u32 = 3;
 const COMPANION_REST_MAX: Duration = Duration::from_secs(2);
+
+/// The least time between two rounds that shard 0 adds, without and with subscribers. It grows by
+/// as much with each [`ROUNDS_PER_INTERVAL`] rounds that are not settled.
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+const URGENT_ROUND_INTERVAL: Duration = Duration::from_millis(10);
+const ROUNDS_PER_INTERVAL: u64 = 128;
+
+/// The pause after a failure in a round, for which other shards may wait.
+const ROUND_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The pause after a failure. A read does not wait for it, but tries at once.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -92,6 +102,8 @@ enum Due {
     After(Duration),
     /// Once there are new events, or after an interval if there is one.
     OnEvents(Option<Duration>),
+    /// Once the rounds of the view change.
+    OnRounds,
 }
 
 impl CopyUpkeep {
@@ -126,8 +138,19 @@ impl CopyUpkeep {
             }
 
             // Subscribe before the lag is measured, so that no event falls between the two.
+            let mut runs = self.node.cluster.runs();
+            let run = runs.borrow().of(assignment.view.id).cloned();
+            let has_stages = assignment.view.definition.options.has_stages();
             let mut ends = self.local_ends(&status);
-            let interval = match self.due(&assignment, &status, &last) {
+            let due = match &run {
+                Some(run) => self.due_in_run(run, &assignment, &status, &last),
+                None => self.due(&assignment, &status, &last),
+            };
+            let interval = match due {
+                Due::OnRounds => {
+                    ends.clear();
+                    None
+                }
                 Due::After(interval) => {
                     ends.clear();
                     Some(interval)
@@ -141,9 +164,15 @@ impl CopyUpkeep {
                 continue;
             }
             let wait = wait.into_iter().chain(trim_in).min();
+            let id = assignment.view.id;
+            let extent = |run: &Arc<Run>| (run.id, run.settled, run.newest());
+            let known = run.as_ref().map(extent);
+            let rounds =
+                async { runs.wait_for(|runs| runs.of(id).map(extent) != known).await.is_ok() };
             tokio::select! {
                 () = self.node.stopping.cancelled() => {}
                 _ = assignments.changed() => {}
+                true = rounds, if has_stages => {}
                 _ = any_changed(&mut ends) => {}
                 is_open = any_changed(&mut self.remote_ends) => {
                     // An owner that does not respond must not be asked in a tight loop.
@@ -161,6 +190,7 @@ impl CopyUpkeep {
         let ids = status.progress.frontiers.keys();
         let sources = Vec::from_iter(ids.filter_map(|id| self.node.streams.with_id(*id)));
         let partitions = sources.iter().flat_map(|served| &served.partitions);
+        let partitions = partitions.filter(|partition| status.reads(partition.number));
         let ends = partitions.filter_map(|partition| match &partition.serving {
             Serving::Running { advanced, .. } => Some(advanced.subscribe()),
             Serving::Damaged { .. } | Serving::Remote => None,
@@ -187,6 +217,35 @@ impl CopyUpkeep {
             }
         }
         has_events
+    }
+
+    /// Like [`CopyUpkeep::due`], for a shard with stages. Only shard 0 looks for new events.
+    fn due_in_run(
+        &mut self,
+        run: &Run,
+        assignment: &Assignment,
+        status: &CopyStatus,
+        last: &Attempt,
+    ) -> Due {
+        if last.has_failed {
+            return Due::After(ROUND_RETRY_DELAY);
+        }
+        let position = status.progress.round.as_ref().filter(|position| position.run == run.id);
+        let is_current =
+            position.is_some_and(|at| run.newest() <= at.round && run.settled <= at.trimmed);
+        let has_changed = last.view != assignment.view || last.inputs != assignment.inputs;
+        if has_changed || !status.progress.index_work.is_empty() || !is_current && run.newest() != 0
+        {
+            return Due::After(URGENT_INTERVAL);
+        }
+        if run.is_erasing() || self.shard != 0 && status.is_built && status.error.is_none() {
+            return Due::OnRounds;
+        }
+        let due = self.due(assignment, status, last);
+        let Due::After(interval) = due else { return due };
+        let least = if self.has_subscribers { URGENT_ROUND_INTERVAL } else { ROUND_INTERVAL };
+        let factor = 1 + (run.newest() - run.settled) / ROUNDS_PER_INTERVAL;
+        Due::After(interval.max(least * factor as u32))
     }
 
     fn due(&mut self, assignment: &Assignment, status: &CopyStatus, last: &Attempt) -> Due {
@@ -269,6 +328,11 @@ impl CopyUpkeep {
     async fn advance(&self, assignment: &Assignment) -> Result<(), SqlError> {
         let view = &assignment.view;
         let engine = self.node.statements.engine(&Caller::Unrestricted);
+        // A new replica is still empty, so its rows count as built only after the owner was asked.
+        let is_placed = self.node.cluster.known().table_placement.slice_count(view.id).is_some();
+        if is_placed && !self.dataflows.is_built(view.id, self.shard) {
+            engine.catch_up(view, self.shard).await?;
+        }
         engine.maintain(view, self.shard).await?;
         if assignment.is_switched {
             return Ok(());

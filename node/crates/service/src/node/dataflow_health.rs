@@ -17,6 +17,9 @@ pub(super) struct DataflowHealth {
     is_table: bool,
     pub is_parked: bool,
     pub lag_events: u64,
+    /// The rows of a table in all its copies here, and their size.
+    pub table_rows: i64,
+    pub table_bytes: u64,
     /// See [`Lag::delay`]. It is zero during the backfill of a new view, which may take any time.
     pub delay: Duration,
 }
@@ -33,10 +36,17 @@ impl Node {
                 is_table: streams.contains_key(&view.definition.name),
                 is_parked: false,
                 lag_events: 0,
+                table_rows: 0,
+                table_bytes: 0,
                 delay: Duration::ZERO,
                 view: Arc::clone(&view),
             };
             for (shard, status) in dataflows.statuses(view.id) {
+                if health.is_table {
+                    health.table_rows += status.progress.rows;
+                    health.table_bytes +=
+                        status.progress.usage.iter().map(|usage| usage.bytes).sum::<u64>();
+                }
                 // A shard that has moved away is kept for a while, but not maintained.
                 if !holds(self, &view, shard) {
                     continue;

@@ -9,6 +9,7 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::ViewId;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::meta::holds::Inputs;
+use alluvium_core::slice::Slice;
 use alluvium_core::view::View;
 use alluvium_dataflow::copies::Dataflows;
 use futures::future::join_all;
@@ -17,7 +18,7 @@ use tokio::sync::watch;
 use super::Node;
 use super::companions::Companions;
 use super::copy_upkeep::{Assignment, CopyUpkeep};
-use crate::view::dataflow_store::{place_of, stored_progress};
+use crate::view::dataflow_store::{place_of, shard_at, stored_progress};
 
 /// The pause after a pass over the catalog. The changes during one pause share a pass.
 const PASS_PAUSE: Duration = Duration::from_millis(50);
@@ -29,6 +30,9 @@ const PASS_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// The time for which a node keeps a shard that has moved away, in case it moves back.
 const LEFT_SHARD_KEPT: Duration = Duration::from_secs(60);
+
+/// The same for the rows of a table. They follow replicas, which do not move back so soon.
+const LEFT_SLICE_KEPT: Duration = Duration::from_secs(5);
 
 /// The longest wait for the holders of such a shard to say that they have built it.
 const PROBE_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -65,6 +69,13 @@ pub async fn run(node: Arc<Node>, dataflows: Arc<Dataflows>) {
         replaced: BTreeMap::new(),
         companions: Companions::open(&node, &dataflows),
     };
+
+    // A former process may have left the rows of slices that have moved since.
+    for place in node.store.views().partitions().unwrap_or_default() {
+        if place.view.is_table() {
+            dataflows.copy(place.view, shard_at(place));
+        }
+    }
     while !node.is_stopping() {
         supervisor.pass().await;
         node.pause(PASS_PAUSE).await;
@@ -98,6 +109,15 @@ pub(super) fn shard_count(view: &View) -> u32 {
     view.definition.options.sharding.map_or(1, |sharding| sharding.shards)
 }
 
+/// Returns the shards of a view, or the present slices of a table.
+pub(super) fn shards_of(node: &Node, view: &View) -> BTreeSet<u32> {
+    let slices = node.cluster.known().table_placement.slice_count(view.id);
+    slices.map_or_else(
+        || (0..shard_count(view)).collect(),
+        |count| Slice::all(count).map(Slice::shard).collect(),
+    )
+}
+
 /// Returns true if this node maintains a shard.
 pub(super) fn holds(node: &Node, view: &View, shard: u32) -> bool {
     node.cluster.shard_holders(view, shard).contains(&node.cluster.me())
@@ -114,6 +134,7 @@ impl Supervisor {
         // A copy that is listed before the catalogs are read belongs to a view or table that was in
         // them. A new table shows among the streams a moment before it is wanted.
         let copies = self.dataflows.copies();
+        let existing = BTreeSet::from_iter(copies.iter().chain(self.tasks.keys()).copied());
         let streams = self.node.streams.catalog();
         let mut views = wanted(&self.node);
         let companions = self.companions.choose(&self.node, &self.dataflows);
@@ -123,7 +144,14 @@ impl Supervisor {
 
         for (view, is_switched) in views.values() {
             let inputs = Inputs::of(&view.definition.reads, &streams, &catalog).version();
-            for shard in 0..shard_count(view) {
+            let mut shards = shards_of(&self.node, view);
+            if view.id.is_table() {
+                shards.retain(|shard| holds(&self.node, view, *shard));
+                shards.extend(
+                    existing.range((view.id, 0)..=(view.id, u32::MAX)).map(|(_, shard)| shard),
+                );
+            }
+            for shard in shards {
                 self.assign(
                     Assignment { view: Arc::clone(view), is_switched: *is_switched, inputs },
                     shard,
@@ -145,6 +173,10 @@ impl Supervisor {
             }
         }
         for (view, shard) in gone {
+            // The probes and the other removals take time, in which the copy may be needed again.
+            if wanted(&self.node).get(&view).is_some_and(|(it, _)| holds(&self.node, it, shard)) {
+                continue;
+            }
             // State that has moved away may have missed an erasure.
             let has_moved = views.contains_key(&view)
                 && stored_progress(&self.node.store, place_of(view, shard, false)).is_some();
@@ -165,18 +197,23 @@ impl Supervisor {
         let Supervisor { node, dataflows, .. } = self;
         let histories = Arc::clone(&node.cluster.known().holds);
         let due = Vec::from_iter(self.left.extract_if(.., |&(view, shard), since| {
-            LEFT_SHARD_KEPT <= since.elapsed()
-                && !dataflows.was_read_within(view, shard, LEFT_SHARD_KEPT)
+            let kept = if view.is_table() { LEFT_SLICE_KEPT } else { LEFT_SHARD_KEPT };
+            kept <= since.elapsed()
+                && !dataflows.was_read_within(view, shard, kept)
                 && dataflows.first_needed(view).is_none()
                 && histories.can_spare(view, node.cluster.me())
                 && !views.values().any(|(heir, _)| inherits(node, heir, view, shard))
         }));
 
-        // A copy that is still current also stays until its holders can serve in its place.
+        // A copy that is still current also stays until its holders can serve in its place. So
+        // does a shard with stages, without which all others would be built again.
         let engine = &node.statements.engine(&Caller::Unrestricted);
         let mut checks = Vec::new();
         for (id @ (view, shard), _) in due {
-            let is_current = self.tasks.contains_key(&id);
+            let has_stages = views[&view].0.definition.options.has_stages();
+            let is_current = self.tasks.contains_key(&id)
+                || has_stages
+                    && stored_progress(&node.store, place_of(view, shard, false)).is_some();
             checks.push(async move {
                 let probe = engine.is_built_on_holders(&views[&view].0, shard);
                 (!is_current || tokio::time::timeout(PROBE_WAIT_MAX, probe).await == Ok(true))
@@ -194,11 +231,10 @@ impl Supervisor {
         if holds(&self.node, &assignment.view, shard) {
             self.left.remove(&id);
         } else {
-            // A whole copy stays current until it goes, because it may have subscribers and
-            // readers.
+            // A copy stays current until it goes, because it may have subscribers and readers.
             self.left.entry(id).or_insert_with(Stopwatch::start);
-            let is_whole = assignment.view.definition.options.sharding.is_none();
-            if !(is_whole && assignment.is_switched && self.dataflows.is_built(id.0, shard)) {
+            let can_serve = !assignment.view.definition.options.has_filtered_shards();
+            if !(can_serve && assignment.is_switched && self.dataflows.is_built(id.0, shard)) {
                 self.tasks.remove(&id);
                 return;
             }

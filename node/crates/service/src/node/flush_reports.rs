@@ -76,7 +76,9 @@ fn own_copies(node: &Node, history: &History) -> BTreeSet<CopyId> {
 fn interval(streams: &[&Stream]) -> Duration {
     let kept = streams.iter().filter_map(|stream| {
         let definition = &stream.definition;
-        definition.retention.or(definition.schema.table().map(|table| table.history))
+        let lag = definition.schema.topic().duration("max.compaction.lag.ms");
+        let history = definition.schema.table().map(|table| table.history);
+        [definition.retention, history, lag].into_iter().flatten().min()
     });
     kept.map(|time| time / REPORTS_PER_RETENTION).fold(REPORT_INTERVAL_MAX, Duration::min)
 }

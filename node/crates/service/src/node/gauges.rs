@@ -74,7 +74,10 @@ impl Node {
         let mut lag_events = self.metrics.actors().lag_max(ActorKind::View);
         let mut parked = self.views.generations().iter().filter(|view| view.is_parked()).count();
         let mut delay = Duration::ZERO;
-        for dataflow in self.dataflow_health() {
+        let dataflows = self.dataflow_health();
+        gauges.table_rows.set(dataflows.iter().map(|dataflow| dataflow.table_rows).sum());
+        gauges.table_bytes.set(signed(dataflows.iter().map(|dataflow| dataflow.table_bytes).sum()));
+        for dataflow in dataflows {
             lag_events = lag_events.max(dataflow.lag_events);
             parked += usize::from(dataflow.is_parked);
             delay = delay.max(dataflow.delay);

@@ -9,6 +9,8 @@ mod dataflow_health;
 pub mod dataflows;
 pub mod flush_reports;
 pub mod gauges;
+pub mod round_reports;
+pub mod session;
 pub mod warm_up;
 
 use std::collections::BTreeMap;
@@ -102,6 +104,8 @@ pub struct Node {
     pub appends: Arc<AppendService>,
     /// The open transactions.
     pub transactions: Arc<Transactions>,
+    /// The sessions that have advisory locks or temporary tables.
+    pub sessions: Arc<session::Registry>,
     /// The handle through which catalog changes are proposed.
     pub meta: Arc<MetaHandle>,
     /// Authenticates clients.

@@ -12,7 +12,7 @@ use alluvium_core::view::View;
 use alluvium_dataflow::copies::Dataflows;
 
 use super::Node;
-use super::dataflows::{holds, shard_count, wanted};
+use super::dataflows::{holds, shards_of, wanted};
 
 /// The attempts after which the node stops waiting for a copy. They outlast an election.
 const ATTEMPTS_MAX: usize = 3;
@@ -54,7 +54,8 @@ impl WarmUp {
             let mut copies = Vec::new();
             // The backfill of a new generation may take any time.
             for (view, _) in wanted(node).into_values().filter(|(_, is_built)| *is_built) {
-                let shards = (0..shard_count(&view)).filter(|shard| holds(node, &view, *shard));
+                let shards =
+                    shards_of(node, &view).into_iter().filter(|shard| holds(node, &view, *shard));
                 copies.extend(shards.map(|shard| (Arc::clone(&view), shard)));
             }
             copies

@@ -12,6 +12,18 @@ impl NodeHost {
     fn stored_consumers(&self) -> Consumers<'_> {
         Consumers { appends: &self.appends, streams: &self.streams, cluster: &self.cluster }
     }
+
+    /// Finds the consumer of a statement. An operator must name the owner of another role's.
+    async fn named_consumer(&self, caller: &Caller, name: &str) -> Result<Consumer, SqlError> {
+        let consumers = self.stored_consumers();
+        if name.contains('/') {
+            let consumer = consumers.changed(caller, name).await?;
+            if consumer.key()[1] != name {
+                return Ok(consumer);
+            }
+        }
+        consumers.used(caller, name)
+    }
 }
 
 #[async_trait]
@@ -26,10 +38,10 @@ impl ConsumerHost for NodeHost {
         name: &str,
         frontier: &str,
     ) -> Result<(), SqlError> {
-        self.stored_consumers().advance(&Consumer::new(owner, name)?, frontier).await
+        self.stored_consumers().advance(&self.named_consumer(owner, name).await?, frontier).await
     }
 
     async fn drop_consumer(&self, owner: &Caller, name: &str) -> Result<bool, SqlError> {
-        self.stored_consumers().forget(&Consumer::new(owner, name)?).await
+        self.stored_consumers().forget(&self.named_consumer(owner, name).await?).await
     }
 }

@@ -20,6 +20,9 @@ impl NodeHost {
         &self,
         sources: &[CutSource],
     ) -> Result<Vec<CutRead>, HostError> {
+        for source in sources {
+            self.learn_partitions(&source.freshness).await;
+        }
         let mut tries = Retries::default();
         loop {
             match self.try_read_at_cut(sources, &tries).await {

@@ -83,7 +83,7 @@ impl NodeHost {
         Err(moving())
     }
 
-    fn has_gate(&self, stream: &Stream) -> bool {
+    pub(super) fn has_gate(&self, stream: &Stream) -> bool {
         let known = self.cluster.known();
         stream.definition.schema.is_table()
             && SCHEMA_SOURCES <= known.version

@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_connectors::{Connectors, TierClient};
+use alluvium_core::comment::Comments;
 use alluvium_core::ids::NodeId;
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::index::IndexChange;
@@ -27,12 +28,15 @@ use alluvium_core::meta::access::caller::{Caller, Secret};
 use alluvium_core::meta::access::{Access, AccessCommand, Verifiers};
 use alluvium_core::meta::change_logs::SetChangeLog;
 use alluvium_core::meta::erasures::Erasure;
-use alluvium_core::meta::holds::Holds;
+use alluvium_core::meta::holds::{HoldChange, Holds};
+use alluvium_core::meta::rounds::{RoundChange, Runs};
+use alluvium_core::meta::version::KAFKA_ACCESS;
 use alluvium_core::meta::version::{ROW_SECURITY, VIEW_BINDINGS};
 use alluvium_core::meta::{
     AlterStream, DataflowHeir, DroppedStream, Inheritance, KEEPS_HISTORY, MetaCommand, MetaOutcome,
-    POSTGRES_DIALECT, RenameView, Revision, SchemaCatalog, StorePlan, TableKind,
+    ObjectCommand, POSTGRES_DIALECT, RenameView, Revision, SchemaCatalog, StorePlan, TableKind,
 };
+use alluvium_core::sequence::Sequences;
 use alluvium_core::stream::{Frontier, Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::transaction::{Activity, Holder};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
@@ -205,6 +209,7 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         MetaOutcome::StreamUnknown { name } => Err(HostError::UnknownStream { name }),
         MetaOutcome::StreamExists { name } => Err(HostError::StreamExists { name }),
         MetaOutcome::ViewUnknown { name } => Err(HostError::UnknownView { name }),
+        MetaOutcome::RelationExists { name } => taken(name, "relation"),
         MetaOutcome::ViewExists { name } => taken(name, "view"),
         MetaOutcome::NameTaken { name, what: TableKind::View } => taken(name, "view"),
         MetaOutcome::NameTaken { name, what: TableKind::Stream } => taken(name, "stream"),
@@ -255,6 +260,10 @@ fn accepted(outcome: MetaOutcome) -> Result<MetaOutcome, HostError> {
         | MetaOutcome::ViewAltered
         | MetaOutcome::ViewPlanned
         | MetaOutcome::HoldsChanged
+        | MetaOutcome::RoundsChanged
+        | MetaOutcome::SessionsChanged
+        | MetaOutcome::ObjectChanged
+        | MetaOutcome::Drawn(_)
         | MetaOutcome::ForeignChanged { .. }
         | MetaOutcome::TierChanged { .. }
         | MetaOutcome::StreamAltered
@@ -299,9 +308,13 @@ impl RoleHost for NodeHost {
             reason: busy.to_string(),
             retry_after: RETRY_AFTER,
         })?;
-        made.ok_or_else(|| HostError::Invalid {
+        let mut verifiers = made.ok_or_else(|| HostError::Invalid {
             reason: "the password cannot be used; choose another".into(),
-        })
+        })?;
+        if self.cluster.known().version < KAFKA_ACCESS {
+            verifiers.sha512 = None;
+        }
+        Ok(verifiers)
     }
 }
 
@@ -409,6 +422,25 @@ impl CatalogHost for NodeHost {
         self.change_views(MetaCommand::SetChangeLog(command)).await
     }
 
+    fn sequences(&self) -> Arc<Sequences> {
+        Arc::clone(&self.cluster.known().sequences)
+    }
+
+    async fn current_sequences(&self) -> Result<Arc<Sequences>, HostError> {
+        match self.meta.catalog().await {
+            Ok(catalog) => Ok(Arc::clone(catalog.sequences())),
+            Err(error) => Err(HostError::Unavailable { reason: error.to_string() }),
+        }
+    }
+
+    fn comments(&self) -> Arc<Comments> {
+        Arc::clone(&self.cluster.known().comments)
+    }
+
+    async fn change_object(&self, command: ObjectCommand) -> Result<MetaOutcome, HostError> {
+        self.change(MetaCommand::Object(command)).await
+    }
+
     fn schemas(&self) -> SchemaCatalog {
         self.cluster.known().schemas.clone()
     }
@@ -473,6 +505,22 @@ impl ViewHost for NodeHost {
 
     async fn store_plan(&self, command: StorePlan) -> Result<(), HostError> {
         self.change_views(MetaCommand::StorePlan(command)).await
+    }
+
+    fn runs(&self) -> tokio::sync::watch::Receiver<Arc<Runs>> {
+        self.cluster.runs()
+    }
+
+    async fn change_rounds(&self, change: RoundChange) -> Result<(), HostError> {
+        // A read proposes this, so it is no part of the statement's guard, and is safe to repeat.
+        let command = MetaCommand::Holds(HoldChange::Rounds(change));
+        let mut changed = self.meta.change(command.clone()).await;
+        if matches!(changed, Err(ChangeError::Lost)) {
+            changed = self.meta.change(command).await;
+        }
+        changed.map(drop).map_err(|error| HostError::Unavailable {
+            reason: format!("a view with shards cannot advance without the catalog: {error}"),
+        })
     }
 
     fn live_peers(&self) -> Vec<NodeId> {
@@ -551,6 +599,10 @@ impl ViewHost for NodeHost {
 
 #[async_trait]
 impl SystemHost for NodeHost {
+    fn count_point_statement(&self) {
+        self.appends.metrics.point_statement_completed();
+    }
+
     async fn partitions(&self) -> Result<Vec<PartitionRow>, HostError> {
         let mut rows = Vec::new();
         for served in self.streams.all().values() {
@@ -709,6 +761,7 @@ fn segment_row(stream: &str, handle: &PartitionHandle, segment: &Segment) -> Seg
         segment: segment.id.0,
         first: segment.first,
         end: segment.end,
+        event_count: segment.event_count(),
         file_bytes: segment.file_bytes,
         level: segment.level,
         tiered: segment.tiered().map(|file| (file.key.clone(), file.file_bytes)),

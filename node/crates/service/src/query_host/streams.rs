@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use alluvium_core::ids::{NodeId, Offset, PartitionNumber, ViewId};
+use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_formats::rows::BadRow;
@@ -16,10 +17,11 @@ use async_trait::async_trait;
 use futures::future::try_join_all;
 
 use super::NodeHost;
-use crate::read::pin;
+use crate::maintenance::topic_compaction;
 use crate::read::remote::{PeerWorkers, RemoteReplicas, holders};
 use crate::read::together::{self, Source};
 use crate::read::{MOVED_TRIES_MAX, MOVED_WAIT, read_error};
+use crate::read::{cut, pin};
 
 #[async_trait]
 impl StreamHost for NodeHost {
@@ -38,6 +40,33 @@ impl StreamHost for NodeHost {
     ) -> Result<Vec<Vec<PartitionPin>>, HostError> {
         let streams: Vec<&Stream> = streams.iter().map(Arc::as_ref).collect();
         self.pin_within_gates(&streams, freshness).await
+    }
+
+    fn local_cut(&self, stream: &Stream) -> Option<Frontier> {
+        let served = self.streams.of(stream)?;
+        if served.stream.definition.has_grown() || self.has_gate(stream) {
+            return None;
+        }
+        cut::of_sole_voter(&served).filter(|_| !served.is_outgrown())
+    }
+
+    async fn pin_slices(
+        &self,
+        table: &Stream,
+        slices: &[Slice],
+        freshness: &Freshness,
+    ) -> Result<Vec<PartitionPin>, HostError> {
+        if freshness.is_exact(table.id) || !self.has_gate(table) {
+            return Ok(self.pin_parts(&[table], slices, freshness).await?.swap_remove(0));
+        }
+        // A gate judges all partitions together.
+        let mut pins = self.pin(table, freshness).await?;
+        pins.retain(|pin| slices.iter().any(|slice| slice.reads(pin.partition)));
+        Ok(pins)
+    }
+
+    fn slice_count(&self, table: StreamId) -> Option<u32> {
+        self.cluster.known().table_placement.slice_count(ViewId::of_table(table))
     }
 
     async fn close_time(&self, streams: &[Arc<Stream>]) -> Result<Time, HostError> {
@@ -94,6 +123,16 @@ impl StreamHost for NodeHost {
         }
         tail.reverse();
         Some(tail)
+    }
+
+    async fn await_compaction(
+        &self,
+        stream: &Stream,
+        partition: PartitionNumber,
+    ) -> Result<(), HostError> {
+        let handle = self.partition(stream, partition)?;
+        let Some(log) = handle.log() else { return Ok(()) };
+        topic_compaction::wait(&self.cluster, log).await
     }
 
     fn holds(&self, stream: &Stream, partition: PartitionNumber) -> bool {
@@ -162,12 +201,26 @@ impl NodeHost {
         streams: &[&Stream],
         freshness: &Freshness,
     ) -> Result<Vec<Vec<PartitionPin>>, HostError> {
+        self.pin_parts(streams, &[Slice::WHOLE], freshness).await
+    }
+
+    async fn pin_parts(
+        &self,
+        streams: &[&Stream],
+        slices: &[Slice],
+        freshness: &Freshness,
+    ) -> Result<Vec<Vec<PartitionPin>>, HostError> {
+        self.learn_partitions(freshness).await;
         let mut tries = 0;
         loop {
             let mut sources = Vec::with_capacity(streams.len());
             for stream in streams {
                 let served = self.served(stream)?;
-                sources.push(Source { layout: pin::layout_of(&served, stream), served });
+                sources.push(Source {
+                    layout: pin::layout_of(&served, stream),
+                    served,
+                    slices: slices.to_vec(),
+                });
             }
             match together::pin_together(&sources, freshness).await {
                 // A partition moved during the attempt. Look up its new location and retry.
@@ -175,6 +228,21 @@ impl NodeHost {
                 pinned => return pinned.map_err(|failed| failed.error),
             }
             tokio::time::sleep(MOVED_WAIT).await;
+        }
+    }
+
+    /// Brings the catalog up to date if a frontier has a partition that this node does not know.
+    pub(super) async fn learn_partitions(&self, freshness: &Freshness) {
+        let (Freshness::AtLeast(frontiers) | Freshness::AsOf(frontiers)) = freshness else {
+            return;
+        };
+        let is_newer = frontiers.iter().any(|(id, frontier)| {
+            self.streams
+                .with_id(*id)
+                .is_some_and(|served| served.stream.lacks_partition_of(frontier))
+        });
+        if is_newer && let Err(error) = Box::pin(self.meta.catch_up()).await {
+            tracing::debug!(%error, "cannot bring the catalog up to date");
         }
     }
 
@@ -208,6 +276,7 @@ pub(super) fn append_error(error: AppendError) -> HostError {
         | AppendError::NoMajority { .. }
         | AppendError::Suspended { .. }
         | AppendError::NotOwner { .. }
+        | AppendError::Split
         | AppendError::Stopping => HostError::Unavailable { reason },
     }
 }

@@ -1,9 +1,10 @@
 //! Locks rows and commits transactions for the SQL engine.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::partition::ProducerSequence;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::rows;
 use alluvium_query::host::transactions::{
@@ -25,6 +26,7 @@ use crate::append::AppendService;
 struct NodeTransaction {
     transaction: Arc<Transaction>,
     appends: Arc<AppendService>,
+    stamp: OnceLock<ProducerSequence>,
 }
 
 #[derive(Debug)]
@@ -33,7 +35,11 @@ struct NodeLoad(TableLoad);
 impl TransactionHost for NodeHost {
     fn open_transaction(&self, user: &Caller) -> Option<Arc<dyn OpenTransaction>> {
         let transaction = self.transactions.as_ref()?.open(user)?;
-        Some(Arc::new(NodeTransaction { transaction, appends: Arc::clone(&self.appends) }))
+        Some(Arc::new(NodeTransaction {
+            transaction,
+            appends: Arc::clone(&self.appends),
+            stamp: OnceLock::new(),
+        }))
     }
 }
 
@@ -51,6 +57,10 @@ impl OpenTransaction for NodeTransaction {
         self.transaction.set_size(rows, bytes);
     }
 
+    fn set_stamp(&self, stamp: ProducerSequence) {
+        self.stamp.get_or_init(|| stamp);
+    }
+
     async fn lock(
         &self,
         table: &Arc<Stream>,
@@ -60,6 +70,19 @@ impl OpenTransaction for NodeTransaction {
         let locked = self.transaction.lock(table, keys, options.timeout, options.delays_upserts);
         let (frontier, schema_version) = locked.await.map_err(sql_error)?;
         Ok(Locked { frontier, schema_version })
+    }
+
+    async fn lock_everywhere(
+        &self,
+        table: &Arc<Stream>,
+        hashes: Vec<u64>,
+        options: LockOptions,
+    ) -> Result<(Frontier, Vec<u32>), SqlError> {
+        let LockOptions { timeout, delays_upserts } = options;
+        self.transaction
+            .lock_everywhere(table, hashes, timeout, delays_upserts)
+            .await
+            .map_err(sql_error)
     }
 
     fn lock_mark(&self) -> u64 {
@@ -93,6 +116,9 @@ impl OpenTransaction for NodeTransaction {
         let mut streams = Vec::with_capacity(writes.len());
         for PendingWrite { stream, events } in writes {
             self.transaction.encode(&mut pieces, &stream, events).map_err(sql_error)?;
+            if let Some(stamp) = self.stamp.get() {
+                pieces.stamp(&stream, *stamp);
+            }
             streams.push(stream);
         }
         for StreamDeletion { stream, events } in deletions {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::{KEEPS_HISTORY, MetaCommand};
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::view::{Companion, View, ViewDefinition, ViewEntry};
@@ -278,7 +279,8 @@ impl NodeHost {
                 let delay =
                     Lag::of(&self.streams, &copy, self.cluster.clock().physical()).delay(&copy);
                 if copy.error.is_some() || DELAY_TOLERATED < delay {
-                    rows.push(self.dataflow_row(blank_row(&view), shard, copy));
+                    let partition = Slice::of_shard(shard).partition;
+                    rows.push(self.dataflow_row(blank_row(&view), partition.0, copy));
                 }
             }
         }
@@ -323,7 +325,7 @@ impl NodeHost {
             expired: progress.marks.expired,
             watermark: progress.marks.watermark,
             held_by,
-            quarantined: progress.quarantined.unsigned_abs(),
+            quarantined: progress.quarantined.max(0).unsigned_abs(),
             last_error,
             ..row
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
+use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_core::timeline::{Boundary, cut_time};
 use alluvium_query::host::HostError;
@@ -69,6 +70,20 @@ pub(crate) async fn above<'a>(
     let mut points = points(served, floors).await.map_err(|failed| failed.error)?;
     extend(&mut points).await.map_err(|failed| failed.error)?;
     Ok(points)
+}
+
+/// Returns the ends of a stream, if this node is the sole voter of each partition and they form a
+/// cut as they are.
+pub(crate) fn of_sole_voter(served: &ServedStream) -> Option<Frontier> {
+    let mut frontier = Frontier::default();
+    let mut boundaries = Vec::with_capacity(served.partitions.len());
+    for handle in &served.partitions {
+        let end = handle.sole_voter_end()?;
+        boundaries.push(handle.boundary_here(end).filter(|boundary| boundary.offset <= end)?);
+        frontier.0.insert(handle.number, end);
+    }
+    let time = cut_time(boundaries.iter().copied());
+    boundaries.iter().all(|boundary| time <= boundary.complete).then_some(frontier)
 }
 
 /// Advances points to the first cut that includes them.

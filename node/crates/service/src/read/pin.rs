@@ -105,11 +105,11 @@ async fn pin_remote(
     let known = match freshness {
         // With retention or compaction, only the owner knows the current start offset.
         Freshness::MaxStaleness(staleness)
-            if served.stream.definition.retention.is_none()
+            if !served.stream.definition.expires()
                 && !served.stream.definition.schema.is_table() =>
         {
             let known = handle.recency.remote_within(Moment::now(), *staleness);
-            known.filter(|ends| handle.deletion_floor() <= ends.end)
+            known.filter(|ends| handle.read_floor() <= ends.end)
         }
         Freshness::MaxStaleness(_)
         | Freshness::Linearizable
@@ -223,7 +223,7 @@ pub(crate) fn required_offset(
         Freshness::Linearizable => return None,
         Freshness::MaxStaleness(staleness) => {
             let end = partition.recency.end_within(Moment::now(), *staleness)?;
-            return Some(end.max(partition.deletion_floor()));
+            return Some(end.max(partition.read_floor()));
         }
         Freshness::AtLeast(frontiers) | Freshness::AsOf(frontiers) => frontiers,
     };
@@ -233,7 +233,7 @@ pub(crate) fn required_offset(
     if matches!(freshness, Freshness::AsOf(_)) {
         return offset;
     }
-    Some(offset.unwrap_or(Offset::ZERO).max(partition.deletion_floor()))
+    Some(offset.unwrap_or(Offset::ZERO).max(partition.read_floor()))
 }
 
 /// Returns the end offset of a partition's snapshot for the requested freshness.
@@ -330,6 +330,7 @@ fn segment_pin(segment: &Arc<Segment>) -> SegmentPin {
         file_bytes: segment.parquet_bytes(),
         first: segment.first,
         end: segment.end,
+        gap_count: segment.gap_count,
         columns: Arc::new(columns.collect()),
         guard: Arc::new(VerifiedSegment(segment.clone())),
     }

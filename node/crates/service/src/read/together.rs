@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::Frontier;
 use alluvium_formats::layout::Layout;
 use alluvium_query::host::{Freshness, HostError, PartitionPin};
@@ -22,6 +23,8 @@ pub(crate) struct Source {
     pub served: Arc<ServedStream>,
     /// The layout against which the statement was planned.
     pub layout: Arc<Layout>,
+    /// The slices whose partitions are pinned.
+    pub slices: Vec<Slice>,
 }
 
 /// Returns the pins of each stream. A stream with an exact frontier is not a part of the cut.
@@ -39,7 +42,8 @@ pub(crate) async fn pin_together(
         if freshness.is_exact(source.served.stream.id) {
             continue;
         }
-        for (handle, pin) in source.served.partitions.iter().zip(pins) {
+        for pin in pins {
+            let handle = &source.served.partitions[pin.partition.0 as usize];
             points.push(cut::point(handle, pin.end).await?);
             members.push((source, pin));
         }
@@ -67,14 +71,30 @@ pub(crate) async fn pin_together(
         }
     }
     try_join_all(moves).await?;
+    for (source, pins) in sources.iter().zip(&all) {
+        source.check_growth(pins)?;
+    }
     Ok(all)
 }
 
 impl Source {
     async fn pin_each(&self, freshness: &Freshness) -> Result<Vec<PartitionPin>, CutError> {
-        let handles = self.served.partitions.iter();
+        let is_read = |number| self.slices.iter().any(|slice| slice.reads(number));
+        let handles = Vec::from_iter(self.served.partitions.iter().filter(|it| is_read(it.number)))
+            .into_iter();
         let pins = handles.map(|handle| pin::pin(&self.served, &self.layout, handle, freshness));
         try_join_all(pins).await.map_err(|error| self.failed(error))
+    }
+
+    /// Fails if the pins show a growth that this node's catalog did not have yet.
+    fn check_growth(&self, pins: &[PartitionPin]) -> Result<(), CutError> {
+        let routed = self.served.stream.definition.routed_partitions();
+        let is_early = pins.iter().any(|pin| routed <= pin.partition.0 && pin.end != Offset::ZERO);
+        if is_early || self.served.is_outgrown() {
+            Err(self.failed(PinError::Moved))
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the earliest end that a read accepts, if it sets one. A read that does not name a
@@ -84,7 +104,7 @@ impl Source {
         if let Freshness::AtLeast(frontiers) = freshness {
             let (_, frontier) = frontiers.iter().find(|(id, _)| *id == stream.id)?;
             let named = frontier.0.get(&handle.number).copied()?;
-            return Some(named.max(handle.deletion_floor()));
+            return Some(named.max(handle.read_floor()));
         }
         pin::required_offset(stream, handle, freshness)
     }

@@ -9,6 +9,7 @@
 
 pub mod completion;
 pub mod describe;
+mod immediate;
 pub mod interruption;
 pub mod registry;
 pub mod retry;
@@ -31,8 +32,8 @@ use alluvium_core::stream::Frontier;
 use alluvium_query::host::Freshness;
 use alluvium_query::rights::Rights;
 use alluvium_query::{
-    CommandTag, Engine, ErrorKind, Parameter, QueryResult, SqlError, Transaction, WriteProgress,
-    WriteState,
+    CommandTag, Engine, ErrorKind, Parameter, PreparedPlan, QueryResult, SqlError, Transaction,
+    WriteProgress, WriteState,
 };
 use alluvium_runtime::ingest::streams::Streams;
 use arrow::datatypes::{Field, Schema, SchemaRef};
@@ -40,7 +41,7 @@ use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use futures::{FutureExt, StreamExt};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot};
-use tracing::Instrument;
+use tracing::{Instrument, Span};
 
 use self::registry::{RUNNING_MAX, StatementPermit, StatementRegistry};
 use self::throttle::Throttle;
@@ -87,6 +88,8 @@ pub struct StatementRequest {
     pub sql: String,
     /// The values of `$1`, `$2` and so on.
     pub parameters: Vec<Parameter>,
+    /// The place in which a session keeps the plan of a prepared statement.
+    pub prepared: Option<Arc<PreparedPlan>>,
     /// The required freshness of the result.
     pub freshness: Freshness,
     /// The client's timeout. The node's own limit applies if it is shorter.
@@ -116,6 +119,7 @@ impl StatementRequest {
         StatementRequest {
             sql: sql.into(),
             parameters: Vec::new(),
+            prepared: None,
             freshness: Freshness::default(),
             timeout: None,
             told: None,
@@ -229,7 +233,16 @@ impl StatementService {
         self: &Arc<Self>,
         asked: StatementRequest,
     ) -> Result<RunningStatement, StatementError> {
-        self.start(asked)?.await
+        let place = self.admit(&asked.sql, asked.protocol, &asked.requester)?;
+
+        // A statement that is traced gets the spans of all its phases.
+        let span = trace::statement(asked.protocol.name());
+        if span.is_disabled()
+            && let Some(outcome) = self.try_read(&asked, &place)
+        {
+            return outcome;
+        }
+        self.start_admitted(asked, place, span).await
     }
 
     /// Like [`Self::run`], but reports a refused admission at once, apart from later errors.
@@ -241,10 +254,19 @@ impl StatementService {
         StatementError,
     > {
         let place = self.admit(&asked.sql, asked.protocol, &asked.requester)?;
+        let span = trace::statement(asked.protocol.name());
+        Ok(self.start_admitted(asked, place, span))
+    }
+
+    fn start_admitted(
+        self: &Arc<Self>,
+        asked: StatementRequest,
+        place: StatementPermit,
+        span: Span,
+    ) -> impl Future<Output = Result<RunningStatement, StatementError>> + use<> {
         let (parts, completion_guard, batches) = completion::channel(BATCHES_BUFFERED);
         let (head, begun) = oneshot::channel();
         let service = self.clone();
-        let span = trace::statement(asked.protocol.name());
         let run = async move {
             let watch = Stopwatch::start();
             let mut head = Some(head);
@@ -259,11 +281,11 @@ impl StatementService {
             completion_guard.finish(ended);
         };
         self.launch(run.instrument(span));
-        Ok(async move {
+        async move {
             let ResultHeader { schema, as_of, tag, notices } =
                 begun.await.unwrap_or_else(|_| Err(completion::aborted()))?;
             Ok(RunningStatement { schema, as_of, tag, notices, batches })
-        })
+        }
     }
 
     /// Runs a statement on the query runtime, where a long one cannot delay appends. A caller on
@@ -310,9 +332,22 @@ async fn execute(
     head: &mut Option<oneshot::Sender<Result<ResultHeader, StatementError>>>,
     parts: &Parts,
 ) -> Result<(), StatementError> {
-    let engine = service.engine_for(asked).within(asked.transaction.clone(), Arc::clone(progress));
+    let ClientContext { caller, settings, .. } = &asked.requester;
+    let engine = service.engine.for_statement(
+        caller.clone(),
+        Arc::clone(settings),
+        asked.transaction.clone(),
+        Arc::clone(progress),
+    );
     let planning = trace::planning();
-    let answer = engine.run_with(&asked.sql, &asked.parameters, asked.freshness.clone()).await;
+    let answer = engine
+        .run_prepared(
+            &asked.sql,
+            &asked.parameters,
+            asked.freshness.clone(),
+            asked.prepared.as_deref(),
+        )
+        .await;
     drop(planning);
     let tag = answer.as_ref().map(|answer| answer.tag);
     service.guard.audit().statement(&asked.requester, asked.protocol, &asked.sql, tag);
@@ -328,7 +363,7 @@ async fn deliver(
     service: &StatementService,
     engine: &Engine,
     asked: &StatementRequest,
-    answer: QueryResult,
+    mut answer: QueryResult,
     place: &StatementPermit,
     head: &mut Option<oneshot::Sender<Result<ResultHeader, StatementError>>>,
     parts: &Parts,
@@ -337,10 +372,17 @@ async fn deliver(
     let as_of = answer.as_of.clone();
     let tag = answer.tag;
     let notices = answer.notices.clone();
+    // PostgreSQL's protocol sends no frontier, so a retry can read views that have moved on.
+    if asked.protocol == Protocol::Postgres {
+        answer.as_of.clear();
+    }
     let mut batches = pin!(retry::rows(answer, |as_of| {
         // A frontier does not cover the transaction's own writes, so the first error stands.
         if asked.transaction.as_ref().is_some_and(|transaction| transaction.needs_commit()) {
             return std::future::ready(Err(SqlError::cancelled())).boxed();
+        }
+        if as_of.is_empty() {
+            return engine.run_with(&asked.sql, &asked.parameters, asked.freshness.clone());
         }
         let known = as_of.iter().filter_map(|(name, frontier)| {
             Some((service.streams.get(name)?.stream.id, frontier.clone()))

@@ -2,6 +2,7 @@
 //!
 //! The client may already have received the schema and the frontier. The second plan therefore
 //! reads as of that frontier. If its schema or frontier differs, the original error is returned.
+//! If the result has no frontier, the second plan may read at any.
 
 use alluvium_core::stream::Frontier;
 use alluvium_query::{CommandTag, ErrorKind, QueryResult, SqlError};
@@ -26,7 +27,9 @@ pub(super) fn rows<Planned: Future<Output = Result<QueryResult, SqlError>>>(
         // Release the first attempt's memory and cancel its remote fragments.
         drop(batches);
         match plan(&as_of).await {
-            Ok(again) if again.schema == schema && again.as_of == as_of => again.batches,
+            Ok(again) if again.schema == schema && (as_of.is_empty() || again.as_of == as_of) => {
+                again.batches
+            }
             Ok(_) | Err(_) => stream::iter(first).boxed(),
         }
     };
@@ -72,5 +75,12 @@ mod tests {
             let found: String = letters.collect().await;
             assert_eq!(found, expected, "{tag}: {first}, then {second} as of {end}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_result_without_a_frontier_continues_at_any() {
+        let first = QueryResult { as_of: Vec::new(), ..answer(CommandTag::Select, 7, "l") };
+        let parts = rows(first, |_| async { Ok(answer(CommandTag::Select, 8, "r")) });
+        assert_eq!(parts.map(|part| part.is_ok()).collect::<Vec<_>>().await, [true]);
     }
 }

@@ -2,13 +2,15 @@
 //!
 //! Both are rows of ordinary tables that a node creates at their first use, so they are replicated,
 //! compacted and backed up like any other, and put no load on the meta group. A consumer's key
-//! includes its owner: no role can move or read the position of another.
+//! includes its owner, and [`ConsumerRights`] decides which key a name stands for.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_base::clock;
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId};
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::meta::access::consumers::{ConsumerKey, ConsumerRights};
 use alluvium_core::schema::ColumnType;
 use alluvium_core::schema::table::DELETED;
 use alluvium_core::time::Time;
@@ -30,9 +32,9 @@ use crate::node::Node;
 use crate::view::Begin;
 
 /// A table's name and columns.
-type Table = (&'static str, &'static str);
+pub(crate) type Table = (&'static str, &'static str);
 
-const POSITIONS: Table = (
+pub(crate) const POSITIONS: Table = (
     "sys_consumer_offsets",
     "owner TEXT, name TEXT, stream_id BIGINT, partition_number BIGINT, next_offset BIGINT NOT NULL, \
      metadata TEXT NOT NULL, committed_at_us BIGINT NOT NULL, \
@@ -43,6 +45,17 @@ const GROUPS: Table = (
     "sys_consumer_groups",
     "owner TEXT, name TEXT, state BYTEA NOT NULL, PRIMARY KEY (owner, name)",
 );
+
+/// The table of [`crate::kafka_transaction`].
+pub(crate) const TRANSACTIONS: Table = (
+    "sys_kafka_transactions",
+    "kind TEXT, owner TEXT, name TEXT, number BIGINT, content BYTEA, \
+     PRIMARY KEY (kind, owner, name, number)",
+);
+
+/// The offsets that mirrors have copied, which have no owner. A row whose owner is `/` and a name
+/// says that this owner has deleted its position, which the copy must not bring back.
+const MIRRORED: Table = ("sys_mirrored_offsets", POSITIONS.1);
 
 const POSITION_COLUMNS: &str =
     "stream_id, partition_number, next_offset, metadata, committed_at_us, owner, name";
@@ -79,10 +92,10 @@ pub struct Consumers<'a> {
     pub(crate) cluster: &'a Cluster,
 }
 
-/// Returns true for the tables in which consumers are kept.
+/// Returns true for the tables in which consumers and transactional producers are kept.
 #[must_use]
 pub fn is_internal(table: &str) -> bool {
-    [POSITIONS.0, GROUPS.0].contains(&table)
+    [POSITIONS.0, MIRRORED.0, GROUPS.0, TRANSACTIONS.0].contains(&table)
 }
 
 impl Consumer {
@@ -103,6 +116,23 @@ impl Consumer {
     pub fn key(&self) -> &[String; 2] {
         &self.key
     }
+
+    fn with_owner(&self, owner: String) -> Consumer {
+        Consumer { caller: self.caller.clone(), key: [owner, self.key[1].clone()] }
+    }
+
+    /// Returns the key of the rows of [`MIRRORED`] that record deleted positions.
+    fn as_deleted(&self) -> Consumer {
+        self.with_owner(format!("/{}", self.key[0]))
+    }
+}
+
+impl Commit {
+    /// Returns true if both positions are in the same partition.
+    #[must_use]
+    pub fn has_partition_of(&self, other: &Commit) -> bool {
+        self.stream == other.stream && self.partition == other.partition
+    }
 }
 
 impl<'a> Consumers<'a> {
@@ -110,6 +140,42 @@ impl<'a> Consumers<'a> {
     #[must_use]
     pub fn of(node: &'a Node) -> Consumers<'a> {
         Consumers { appends: &node.appends, streams: &node.streams, cluster: &node.cluster }
+    }
+
+    /// Returns the privileges of a caller on consumers.
+    #[must_use]
+    pub fn rights(self, caller: &Caller) -> ConsumerRights {
+        ConsumerRights::new(&self.cluster.known().access, caller)
+    }
+
+    /// Returns the consumer as which a caller reads: its own, or one that was granted to it.
+    pub fn used(self, caller: &Caller, name: &str) -> Result<Consumer, SqlError> {
+        let key = self.rights(caller).used(name).map_err(invalid)?;
+        Ok(Consumer { key, ..Consumer::new(caller, name)? })
+    }
+
+    /// Returns the consumer that a caller wants to see.
+    pub async fn seen(self, caller: &Caller, name: &str) -> Result<Consumer, SqlError> {
+        let used = self.used(caller, name)?;
+        let rights = self.rights(caller);
+        // The usual request is about the caller's own consumer, and needs no list of all.
+        if !rights.sees_others() || !self.positions(&used).await?.is_empty() {
+            return Ok(used);
+        }
+        let key = rights.administered(name, &self.keys(caller).await?).map_err(invalid)?;
+        Ok(Consumer { key, ..used })
+    }
+
+    /// Returns the consumer that a caller wants to change without being its member.
+    pub async fn changed(self, caller: &Caller, name: &str) -> Result<Consumer, SqlError> {
+        let consumer = self.seen(caller, name).await?;
+        if self.rights(caller).changes(&consumer.key) {
+            return Ok(consumer);
+        }
+        Err(SqlError::denied(format!(
+            "permission denied: USAGE on consumer '{}' is not granted to role \"{caller}\"",
+            consumer.key.join("/")
+        )))
     }
 
     /// Returns a consumer's positions in all streams.
@@ -120,14 +186,44 @@ impl<'a> Consumers<'a> {
 
     /// Stores positions, and returns once they are durable.
     pub async fn commit(self, consumer: &Consumer, commits: &[Commit]) -> Result<(), SqlError> {
-        let rows = commits.iter().map(|it| {
-            json!({
-                "stream_id": it.stream.0, "partition_number": it.partition.0,
-                "next_offset": it.next.0, "metadata": it.metadata,
-                "committed_at_us": clock::now().0,
-            })
-        });
+        let rows = commits.iter().map(|commit| position_row(&consumer.key, commit));
         self.write(POSITIONS, consumer, rows.collect()).await
+    }
+
+    /// Stores the offsets that a group of this name has in a mirrored topic.
+    pub(crate) async fn store_mirrored(
+        self,
+        group: &Consumer,
+        commits: &[Commit],
+    ) -> Result<(), SqlError> {
+        self.write_mirrored(&group.with_owner(String::new()), commits).await
+    }
+
+    /// Returns the copied offsets that apply to a group. Those in `latest` replace the stored ones.
+    pub(crate) async fn mirrored(
+        self,
+        group: &Consumer,
+        mut latest: Vec<Commit>,
+    ) -> Result<Vec<Commit>, SqlError> {
+        if self.streams.get(MIRRORED.0).is_none() {
+            return Ok(latest);
+        }
+        let mut stored = self.read_mirrored(&group.with_owner(String::new())).await?;
+        stored.retain(|copy| !latest.iter().any(|newer| newer.has_partition_of(copy)));
+        latest.extend(stored);
+        let deleted = self.read_mirrored(&group.as_deleted()).await?;
+        latest.retain(|copy| !deleted.iter().any(|gone| gone.has_partition_of(copy)));
+        Ok(latest)
+    }
+
+    async fn read_mirrored(self, of: &Consumer) -> Result<Vec<Commit>, SqlError> {
+        let batches = self.select(MIRRORED, POSITION_COLUMNS, &of.key).await?;
+        Ok(each_row(&batches).map(|(rows, row)| commit(rows, row)).collect())
+    }
+
+    async fn write_mirrored(self, of: &Consumer, commits: &[Commit]) -> Result<(), SqlError> {
+        let rows = commits.iter().map(|commit| position_row(&of.key, commit)).collect();
+        self.write(MIRRORED, of, rows).await
     }
 
     /// Stores the frontier with this text as a consumer's position.
@@ -152,17 +248,27 @@ impl<'a> Consumers<'a> {
 
     /// Forgets some positions of a consumer.
     pub async fn delete(self, consumer: &Consumer, commits: &[Commit]) -> Result<(), SqlError> {
+        let mut copies = self.mirrored(consumer, Vec::new()).await?;
+        copies.retain(|copy| commits.iter().any(|commit| commit.has_partition_of(copy)));
+        self.write_mirrored(&consumer.as_deleted(), &copies).await?;
         let rows = commits.iter().map(|it| {
             json!({ "stream_id": it.stream.0, "partition_number": it.partition.0, DELETED: true })
         });
         self.write(POSITIONS, consumer, rows.collect()).await
     }
 
-    /// Returns the names of the consumers of `caller` that have a position.
-    pub async fn names(self, caller: &Caller) -> Result<Vec<String>, SqlError> {
+    /// Returns the consumers that have a position or members, at least those that `caller` sees.
+    pub async fn keys(self, caller: &Caller) -> Result<BTreeSet<ConsumerKey>, SqlError> {
         let owner = [caller.owner().unwrap_or_default()];
-        let batches = self.select(POSITIONS, "DISTINCT name", &owner).await?;
-        Ok(each_row(&batches).map(|(rows, row)| text(rows, 0, row)).collect())
+        let prefix = if self.rights(caller).sees_others() { &[][..] } else { &owner };
+        let mut keys = BTreeSet::new();
+        for table in [POSITIONS, GROUPS] {
+            let batches = self.select(table, "DISTINCT owner, name", prefix).await?;
+            keys.extend(
+                each_row(&batches).map(|(rows, row)| [text(rows, 0, row), text(rows, 1, row)]),
+            );
+        }
+        Ok(keys)
     }
 
     /// Returns the rows of `system.consumers`.
@@ -260,9 +366,12 @@ impl<'a> Consumers<'a> {
         appended.map(drop).map_err(sql_error)
     }
 
-    async fn create(self, (table, columns): Table) -> Result<(), SqlError> {
+    /// Creates one of the tables unless it exists.
+    pub(crate) async fn create(self, (table, columns): Table) -> Result<(), SqlError> {
         if self.streams.get(table).is_none() {
-            let options = "partitions = 1, history = '1 hour'";
+            // Every record of a transaction passes through the log of its table.
+            let history = if table == TRANSACTIONS.0 { "2 minutes" } else { "1 hour" };
+            let options = format!("partitions = 1, history = '{history}'");
             let sql =
                 format!("CREATE TABLE IF NOT EXISTS public.{table} ({columns}) WITH ({options})");
             self.appends.engine().map_err(sql_error)?.run(&sql, Freshness::Linearizable).await?;
@@ -279,6 +388,20 @@ impl<'a> Consumers<'a> {
             Err(SqlError::new(ErrorKind::InvalidArgument, reason))
         })
     }
+}
+
+/// Returns the row of [`POSITIONS`] for a position.
+pub(crate) fn position_row([owner, name]: &ConsumerKey, commit: &Commit) -> Value {
+    json!({
+        "owner": owner, "name": name,
+        "stream_id": commit.stream.0, "partition_number": commit.partition.0,
+        "next_offset": commit.next.0, "metadata": commit.metadata,
+        "committed_at_us": clock::now().0,
+    })
+}
+
+fn invalid(reason: impl ToString) -> SqlError {
+    SqlError::new(ErrorKind::InvalidArgument, reason.to_string())
 }
 
 fn each_row(batches: &[RecordBatch]) -> impl Iterator<Item = (&RecordBatch, usize)> {

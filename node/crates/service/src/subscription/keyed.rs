@@ -55,6 +55,7 @@ impl Follower {
             return Ok(false);
         }
 
+        self.add_partitions(&present);
         match next {
             Ok(Next::Changes(changes, frontier)) => self.gather_routed(&changes, frontier)?,
             Ok(Next::Behind) => {

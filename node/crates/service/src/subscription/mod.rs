@@ -40,7 +40,7 @@ use futures::future::select_all;
 use tokio::sync::mpsc;
 
 use self::backlog::{Ahead, Horizon};
-use self::consumers::{Commit, Consumer, Consumers};
+use self::consumers::{Commit, Consumers};
 use self::keyed::Joined;
 use self::reader::{PartitionReader, Read, event_schema};
 use crate::client::ClientContext;
@@ -200,6 +200,14 @@ pub async fn subscribe_with(
     request: StreamRequest,
     parameters: &[Literal],
 ) -> Result<Subscription, SqlError> {
+    // The frontier may be from a node that has learned of a growth first.
+    let mut served = served;
+    if let Position::Begin(Begin::Frontier { frontier, .. }) = &request.from
+        && served.stream.lacks_partition_of(frontier)
+        && node.meta.catch_up().await.is_ok()
+    {
+        served = node.streams.of(&served.stream).unwrap_or(served);
+    }
     let (stream, id) = (served.stream.definition.name.clone(), served.stream.id);
     node.allowed(by, Privilege::Select, &stream).await?;
     let schema = event_schema(&served);
@@ -246,13 +254,21 @@ async fn start(
     let engine = node.statements.engine(&Caller::Unrestricted);
     let mut first = position::resolve(&engine, served, &request.from).await?;
     let Some(name) = &request.consumer else { return Ok(first) };
-    let (consumers, consumer) = (Consumers::of(node), Consumer::new(caller, name)?);
+    let consumers = Consumers::of(node);
+    let consumer = consumers.used(caller, name)?;
     let (stored, mut new) = (consumers.positions(&consumer).await?, Vec::new());
     for (&partition, next) in &mut first.0 {
         let stream = served.stream.id;
         match stored.iter().find(|it| (it.stream, it.partition) == (stream, partition)) {
             Some(commit) => *next = commit.next,
-            None => new.push(Commit { stream, partition, next: *next, metadata: String::new() }),
+            None => {
+                // A consumer that knows the stream has yet to read a partition that it has gained.
+                let is_gained = served.stream.definition.first_partitions() <= partition.0;
+                if is_gained && stored.iter().any(|commit| commit.stream == stream) {
+                    *next = Offset::ZERO;
+                }
+                new.push(Commit { stream, partition, next: *next, metadata: String::new() });
+            }
         }
     }
     consumers.commit(&consumer, &new).await?;
@@ -358,18 +374,44 @@ impl Follower {
         if !self.cut.is_empty() {
             return Ok(self.cut.clone());
         }
-        let mut known = Vec::with_capacity(self.readers.len());
-        for reader in &mut self.readers {
-            known.push(reader.known()?.end);
-        }
         let served = self.readers[0].present()?;
-        let points = cut::above(&served, &known).await?;
+        self.add_partitions(&served);
+        let definition = &served.stream.definition;
+        let mut known = Vec::with_capacity(self.readers.len());
+        for (number, reader) in (0..).map(PartitionNumber).zip(&mut self.readers) {
+            known
+                .push(reader.known()?.end.max(definition.growth_floor(number).unwrap_or_default()));
+        }
+        let mut points = cut::above(&served, &known).await?;
+
+        // The events of a new partition wait until the catalog has the split of its parent.
+        let unrouted = &points[definition.routed_partitions() as usize..];
+        if served.is_outgrown() || unrouted.iter().any(|point| point.end != Offset::ZERO) {
+            return Err(SqlError::unavailable("the stream is gaining partitions; try again"));
+        }
         if points.iter().any(|point| point.boundary.offset != Offset::ZERO) {
             self.cut = cut::ends(&points);
             let share = AHEAD_BYTES / self.cut.len();
             self.readers.iter_mut().for_each(|reader| reader.limit_reads(share));
+        } else {
+            // Within a cut, the order of append times puts a parent first.
+            let reached = &self.reached.frontier;
+            for point in
+                points.iter_mut().filter(|it| !definition.may_read(it.handle.number, reached))
+            {
+                point.end = reached.0[&point.handle.number];
+            }
         }
         Ok(cut::ends(&points))
+    }
+
+    /// Begins to read the partitions that the stream has gained.
+    fn add_partitions(&mut self, served: &Arc<ServedStream>) {
+        for (number, _) in served.stream.partitions().skip(self.readers.len()) {
+            self.readers.push(PartitionReader::new(&self.node, &self.by, served, number));
+            self.ahead.push(None);
+            self.reached.frontier.include([number]);
+        }
     }
 
     /// Sends what has been read of the cut in all partitions, and ends the cut if that is all of

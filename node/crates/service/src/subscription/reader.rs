@@ -9,7 +9,7 @@ use std::sync::Arc;
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::{Frontier, Stream};
-use alluvium_formats::columns::log_schema;
+use alluvium_formats::columns::{log_schema, offsets};
 use alluvium_formats::rows::own_bytes;
 use alluvium_formats::sql::ddl;
 use alluvium_query::SqlError;
@@ -196,7 +196,8 @@ impl PartitionReader {
     /// Like [`PartitionReader::read`], but stops before `limit`.
     pub async fn read_until(&mut self, first: Offset, limit: Offset) -> Result<Read, SqlError> {
         let held = self.known()?;
-        let end = held.end.min(limit).min(Offset(first.0.saturating_add(self.events_max as u64)));
+        let limit = held.end.min(limit);
+        let end = limit.min(Offset(first.0.saturating_add(self.events_max as u64)));
         if first < held.start {
             return Ok(Read::Deleted { start: held.start });
         }
@@ -209,9 +210,9 @@ impl PartitionReader {
         let is_whole = rights.sees_all(&definition.name) && definition.schema.deleted().is_empty();
         let read = match &self.watched {
             Some((_, Ends::Local(log, _))) if is_whole => {
-                self.scan(Arc::clone(log), first, end).await?
+                self.scan(Arc::clone(log), first, limit).await?
             }
-            _ => Box::pin(self.query(&present, first..end)).await?,
+            _ => Box::pin(self.query(&present, first..end, limit)).await?,
         };
         if let Read::Events { rows, .. } = &read {
             let fitting = self.read_bytes * (rows.num_rows() + 1) / (own_bytes(rows) + 1);
@@ -236,8 +237,8 @@ impl PartitionReader {
             None => EventReader::new(Arc::clone(&log), self.served.scan_schema.clone(), first)
                 .map_err(SqlError::unavailable)?,
         };
-        let events_max = end.since(first) as usize;
-        let read = move || (reader.next(events_max), reader);
+        let events_max = self.events_max;
+        let read = move || (reader.next_before(end, events_max), reader);
         let (events, reader) = match first < log.view().sealed_end {
             true => tokio::task::spawn_blocking(read).await.map_err(SqlError::unavailable)?,
             false => ({ read })(),
@@ -252,7 +253,13 @@ impl PartitionReader {
         }
     }
 
-    async fn query(&self, present: &ServedStream, range: Range<Offset>) -> Result<Read, SqlError> {
+    /// Reads a range. If that lies in a gap, the read goes on to the end of the gap, or to `limit`.
+    async fn query(
+        &self,
+        present: &ServedStream,
+        range: Range<Offset>,
+        limit: Offset,
+    ) -> Result<Read, SqlError> {
         let Stream { id, definition, .. } = present.stream.as_ref();
         let columns = self.schema.fields().iter().map(|field| ddl::name(field.name()));
         let sql = format!(
@@ -264,17 +271,29 @@ impl PartitionReader {
             range.start,
             range.end
         );
-        let reached =
-            Freshness::AtLeast(vec![(*id, Frontier([(self.partition, range.end)].into()))]);
+        let reached = Freshness::AtLeast(vec![(*id, Frontier([(self.partition, limit)].into()))]);
         let engine = self.node.statements.engine_of(&self.by);
-        let batches = engine.run(&sql, reached).await?.collect().await?;
+        let batches = engine.run(&sql, reached.clone()).await?.collect().await?;
+        let mut next = range.end;
+        if next < limit && definition.schema.is_raw() && batches.iter().all(|it| it.num_rows() == 0)
+        {
+            let sql = format!(
+                "SELECT least(min(_offset), {limit}) AS _offset FROM {} \
+                 WHERE _partition = {} AND _offset >= {next}",
+                ddl::qualified(&definition.name),
+                self.partition
+            );
+            let found = engine.run(&sql, reached).await?.collect().await?;
+            let found = found.iter().find_map(|rows| offsets::of(rows).values().first());
+            next = found.map_or(next, |offset| Offset(offset.cast_unsigned()));
+        }
         // A query leaves out what retention has deleted, and does not say so.
         let start = held_offsets(present, self.partition).await?.start;
         if range.start < start {
             return Ok(Read::Deleted { start });
         }
         let batches: Result<Vec<_>, _> = batches.iter().map(|it| self.delivered(it)).collect();
-        Ok(Read::Events { rows: concat_batches(&self.schema, &batches?)?, next: range.end })
+        Ok(Read::Events { rows: concat_batches(&self.schema, &batches?)?, next })
     }
 
     fn delivered(&self, rows: &RecordBatch) -> Result<RecordBatch, SqlError> {

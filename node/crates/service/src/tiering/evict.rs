@@ -5,11 +5,12 @@
 use std::sync::Arc;
 
 use alluvium_core::meta::TieredFile;
+use alluvium_core::partition::retention::count_beyond;
 use alluvium_store::{PartitionLog, Segment};
 use tokio::task::spawn_blocking;
 
 use super::losses::{self, LostObject};
-use super::{Access, TierError, Tiering, covering};
+use super::{Access, TierError, Tiering, covering, stays_local};
 
 /// The most files that one step takes.
 const FILES_MAX: usize = 64;
@@ -37,9 +38,15 @@ pub(super) async fn step(
     let stream = log.stream();
     let deleted = stream.definition.schema.deleted().of(log.number());
     let now = tiering.node.cluster.clock().physical();
-    let oldest_kept = stream.definition.local_retention.map(|kept| now.before(kept));
+    let oldest_kept = stream.definition.kept_locally().map(|kept| now.before(kept));
+    let sizes = view.segments.iter().map(|segment| segment.parquet_bytes());
+    let bytes_max = stream.definition.schema.topic().number("local.retention.bytes");
+    let excess = &view.segments[..bytes_max.map_or(0, |max| count_beyond(sizes, max))];
+    let excess_end = excess.last().map(|segment| segment.end);
+    let stays_local = stays_local(tiering.node, log);
     let is_old = |segment: &Arc<Segment>| {
-        segment.tiered().is_none() && Some(segment.newest_appended_at) <= oldest_kept
+        segment.tiered().is_none()
+            && (Some(segment.newest_appended_at) <= oldest_kept || Some(segment.end) <= excess_end)
     };
     let is_due = |file: &&TieredFile| {
         let covering = covering(&view, file);
@@ -52,6 +59,7 @@ pub(super) async fn step(
             && covering.iter().all(is_old)
             && deleted.count(file.first..file.end) <= file.deleted;
         (may_leave || covering.iter().any(is_stale))
+            && (!stays_local || covering.iter().all(|segment| segment.tiered().is_some()))
             && match tiering.losses.of(file.id) {
                 None => true,
                 Some(LostObject::File) => covering.iter().all(|segment| segment.tiered().is_some()),

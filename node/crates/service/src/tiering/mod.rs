@@ -156,15 +156,24 @@ fn tiered_logs(node: &Node) -> Vec<TieredLog> {
     for served in streams.values().filter(|_| FEDERATION <= node.cluster.known().version) {
         let definition = &served.stream.definition;
         // The store may be anywhere, so events that are bound to a place leave it only on request.
-        let is_bound = !definition.locality.is_empty() && definition.local_retention.is_none();
+        let is_bound = !definition.locality.is_empty() && definition.kept_locally().is_none();
         for partition in served.partitions.iter().filter(|_| !definition.schema.is_table()) {
             let has_files = !node.cluster.known().tier.files(partition.group).is_empty();
-            let log = partition.log().filter(|_| !is_bound || has_files);
+            let log =
+                partition.log().filter(|log| !is_bound && !stays_local(node, log) || has_files);
             let is_owner = partition.owner() == Some(node.cluster.me());
             logs.extend(log.map(|log| TieredLog { log: Arc::clone(log), is_owner }));
         }
     }
     logs
+}
+
+/// Returns true if no further events of a replica move to the store. Files from before a compaction
+/// would bring removed records back.
+fn stays_local(node: &Node, log: &PartitionLog) -> bool {
+    let stream = log.stream();
+    !stream.definition.schema.topic().is_tiered()
+        || node.cluster.known().holds.compactions(stream.id).next().is_some()
 }
 
 /// Returns the segments that have events of a file, or none until all of those are sealed here.

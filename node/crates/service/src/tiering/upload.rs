@@ -17,7 +17,7 @@ use alluvium_store::{PartitionLog, PartitionView, Segment};
 
 use super::losses::LostObject;
 use super::ownership::Standing;
-use super::{Access, TierError, TieredLog, Tiering, covering, keys};
+use super::{Access, TierError, TieredLog, Tiering, covering, keys, stays_local};
 use crate::node::Node;
 
 /// The size from which sealed events are uploaded at once. A file is held in memory meanwhile, and
@@ -76,9 +76,9 @@ impl<'a> Uploader<'a> {
         let stream = log.stream();
         let deleted = stream.definition.schema.deleted().of(log.number());
         let mut content = self.replacement(replica, &view, files, &deleted);
-        if replica.is_owner && content.is_none() {
+        if replica.is_owner && content.is_none() && !stays_local(self.tiering.node, log) {
             let now = self.tiering.node.cluster.clock().physical();
-            content = due(&view, files, stream.definition.local_retention, now).map(Content::Read);
+            content = due(&view, files, stream.definition.kept_locally(), now).map(Content::Read);
         }
         // Beginning an upload gives up the pending one, which only the owner may cut short.
         let may_begin = replica.is_owner || pending.is_none() || is_interrupted;
@@ -208,6 +208,9 @@ impl Content {
 
 /// Returns the size of the local segments that are not wholly in tiered storage.
 pub(super) fn waiting_bytes(node: &Node, log: &PartitionLog) -> u64 {
+    if stays_local(node, log) {
+        return 0;
+    }
     let (known, view) = (node.cluster.known(), log.view());
     waiting(&view, known.tier.files(log.group())).iter().map(|segment| segment.file_bytes).sum()
 }
@@ -229,7 +232,7 @@ fn due(
     let first = files.last().map_or(oldest.first, |last| last.end);
     let (mut end, mut bytes) = (first, 0);
     for segment in waiting {
-        let event_bytes = segment.parquet_bytes().div_ceil(segment.event_count());
+        let event_bytes = segment.parquet_bytes().div_ceil(segment.end.since(segment.first));
         let count = segment.end.since(end).min((2 * FILE_BYTES - bytes).div_ceil(event_bytes));
         (end, bytes) = (end.advance(count), bytes + count * event_bytes);
         if FILE_BYTES <= bytes {

@@ -26,7 +26,7 @@ impl Lag {
         let progress = &status.progress;
         let mut lag = Lag::default();
         for served in progress.frontiers.keys().filter_map(|id| streams.with_id(*id)) {
-            for partition in &served.partitions {
+            for partition in served.partitions.iter().filter(|it| status.reads(it.number)) {
                 let Some(log) = partition.log().filter(|_| partition.is_here()) else {
                     lag.add_remote(status, served.stream.id, partition.number);
                     continue;
@@ -40,7 +40,7 @@ impl Lag {
             }
         }
         // The events whose work is deferred are read but not applied. Their number is not known.
-        if !progress.deferred.is_empty() {
+        if !progress.deferred.is_empty() || progress.round.iter().any(|round| round.is_changing) {
             lag.events = lag.events.max(1);
             lag.age = lag.age.max(status.behind_for);
         }

@@ -31,6 +31,12 @@ pub fn place_of(view: ViewId, shard: u32, scratch: bool) -> ViewPartitionId {
     ViewPartitionId { view, partition: PartitionNumber(2 * shard + u32::from(scratch)) }
 }
 
+/// The inverse of [`place_of`].
+#[must_use]
+pub fn shard_at(place: ViewPartitionId) -> u32 {
+    place.partition.0 / 2
+}
+
 /// Returns the progress of the copy that is stored at `place`, or `None` if it has none that can be
 /// read. A copy without one starts empty when it is opened.
 #[must_use]

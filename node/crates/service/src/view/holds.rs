@@ -111,6 +111,9 @@ pub(crate) fn points_of<'a>(
     stream: &'a ServedStream,
     read: &Gathered,
 ) -> Result<Vec<Point<'a>>, ViewPartitionError> {
+    if stream.is_outgrown() {
+        return Err(ViewPartitionError::outgrown());
+    }
     let mut points = Vec::with_capacity(stream.partitions.len());
     for (handle, &end) in stream.partitions.iter().zip(read.frontier.0.values()) {
         let remote = read.remote_boundaries.get(&handle.number).copied();

@@ -140,6 +140,13 @@ impl NodeViewReader {
         Ok(Arc::new(view))
     }
 
+    /// Returns true if the stream has gained partitions since the view was prepared.
+    fn has_grown(&self, view: &ViewGroups) -> bool {
+        self.streams
+            .with_id(view.stream.id)
+            .is_some_and(|it| it.partitions.len() != view.stream.groups.len())
+    }
+
     /// Returns a generation of a view and the locations of its partitions.
     fn running(&self, view: &ViewGroups) -> Result<Running, ViewPartitionError> {
         let ended = || HostError::Unavailable {
@@ -156,6 +163,12 @@ impl NodeViewReader {
     async fn check_generation(&self, view: &ViewGroups) -> Result<(), ViewAccessError> {
         let settled = self.engine.host().await_deletions(&[view.stream.id]).await;
         settled.map_err(|error| unavailable(&view.name, &error.to_string()))?;
+        // Sessions that span a split have their changes in a log, whose frontiers differ.
+        let is_session =
+            view.definition.window.is_some_and(|it| matches!(it.kind, WindowKind::Session { .. }));
+        if is_session && self.has_grown(view) {
+            return Err(ViewAccessError::Replaced { view: view.name.clone() });
+        }
         match self.views.generation(view.id) {
             Some(_) => Ok(()),
             None => Err(ViewAccessError::Ended { view: view.name.clone() }),
@@ -171,6 +184,9 @@ impl NodeViewReader {
             }
             Wait::For(Freshness::AtLeast(frontiers)) => {
                 let found = frontiers.iter().find(|(id, _)| *id == view.stream.id);
+                if found.is_some_and(|(_, frontier)| view.stream.lacks_partition_of(frontier)) {
+                    return Box::pin(self.present_ends(view, &Freshness::Linearizable)).await;
+                }
                 Ok(found.map(|(_, frontier)| frontier.clone()).unwrap_or_default())
             }
             Wait::For(Freshness::AsOf(_)) => {
@@ -195,6 +211,9 @@ impl NodeViewReader {
                 return Ok(known);
             }
             match self.stream_ends.read(&served).await {
+                Ok(ends) if served.is_outgrown() || ends.0.len() < served.partitions.len() => {
+                    tries.after(ViewPartitionError::outgrown()).await?;
+                }
                 Ok(ends) => return Ok(ends),
                 Err(error @ ReadError::Moved { .. }) => {
                     tries.after(ViewPartitionError::Moved { reason: error.to_string() }).await?;
@@ -217,7 +236,7 @@ impl NodeViewReader {
         // A fold reads one stream, so it can show only the deletions of that one too early.
         if !view.stream.definition.schema.deleted().is_empty() {
             for (end, partition) in ends.iter_mut().zip(&running.stream.partitions) {
-                *end = partition.deletion_floor().max(*end);
+                *end = partition.read_floor().max(*end);
             }
         }
         let holds = Holds::if_torn(tries, &running.stream, &mut ends).await?;
@@ -262,7 +281,12 @@ impl NodeViewReader {
         tries: &Retries,
     ) -> Result<(Vec<Changed>, Option<GroupsRead>), ViewPartitionError> {
         let running = self.running(view)?;
-        partitions::ahead(&running.locations, |partition| offset(since, partition)).await?;
+        tokio::select! {
+            ahead = partitions::ahead(&running.locations, |partition| offset(since, partition)) => {
+                ahead?;
+            }
+            () = running.stream.gains_partitions() => return Err(ViewPartitionError::outgrown()),
+        }
 
         // After a restart, a view partition replays events that the subscriber has already seen.
         // Until it reaches `since`, its state is older than the rows already sent.
@@ -315,7 +339,7 @@ impl ViewReader for NodeViewReader {
         // Most lookups read the groups of a fold, and need not ask the planner.
         if let Some(entry) = self.views.catalog().get(name)
             && !entry.current.definition.options.needs_rows()
-            && self.prepared.load().contains_key(&entry.current.id)
+            && self.prepared.load().get(&entry.current.id).is_some_and(|it| !self.has_grown(it))
         {
             return Ok(None);
         }
@@ -326,7 +350,9 @@ impl ViewReader for NodeViewReader {
         let Some(entry) = self.views.get(name) else {
             return Err(ViewAccessError::Unknown { name: name.into() });
         };
-        if let Some(view) = self.prepared.load().get(&entry.current.view.id) {
+        if let Some(view) = self.prepared.load().get(&entry.current.view.id)
+            && !self.has_grown(view)
+        {
             return Ok(Arc::clone(view));
         }
         let view = self.prepare(&entry.current)?;

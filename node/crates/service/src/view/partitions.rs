@@ -41,6 +41,11 @@ pub(crate) enum ViewPartitionError {
 }
 
 impl ViewPartitionError {
+    /// Returns the failure of a read that has missed the new partitions of its stream.
+    pub fn outgrown() -> ViewPartitionError {
+        ViewPartitionError::Moved { reason: "the stream is gaining partitions; try again".into() }
+    }
+
     /// Converts the failure into the error that the client sees.
     pub fn into_host(self) -> HostError {
         match self {

@@ -7,6 +7,7 @@
 //! only if nothing has changed meanwhile.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::change_log::EPOCH_MAX;
@@ -57,12 +58,14 @@ impl Subscription<'_> {
         drop(snapshot);
 
         let mut has_routed_rows = false;
+        let mut reached = Some(Arc::new(frontiers));
         loop {
             match updates.next().await {
                 Some(Update::Rows(changes)) => {
                     self.check_current().await?;
                     self.sender.add_changes(&changes).await?;
                     has_routed_rows = key.is_some();
+                    reached = None;
                 }
                 Some(Update::Reached(frontiers)) => {
                     self.check_current().await?;
@@ -71,6 +74,7 @@ impl Subscription<'_> {
                         self.finish(&frontiers).await?;
                     }
                     has_routed_rows = false;
+                    reached = Some(frontiers);
                 }
                 Some(Update::Dropped(_)) => {}
                 Some(Update::Overflow) => return Err(self.sender.forgotten()),
@@ -80,9 +84,37 @@ impl Subscription<'_> {
                     let reason = format!("view \"{view}\": {cause}; begin again FROM SNAPSHOT");
                     return Err(SqlError::unavailable(reason).into());
                 }
-                None => return Err(self.sender.ended()),
+                None => {
+                    let since = reached.ok_or_else(|| self.sender.ended())?;
+                    let moved = Box::pin(self.follow_moved(&since)).await?;
+                    updates = moved.updates;
+                    reached = Some(Arc::new(moved.frontiers));
+                }
             }
         }
+    }
+
+    /// Goes on after the copy of a table has left this node, and sends the changes in between.
+    async fn follow_moved(&mut self, since: &Frontiers) -> Result<Followed, End> {
+        let rows = self.sender.rows;
+        let table = rows.table().filter(|it| self.engine.host().slice_count(it.id).is_some());
+        let table = table.ok_or_else(|| self.sender.ended())?;
+        let key = self.sender.key();
+        let followed = self.engine.follow_key(rows, key.as_ref()).await;
+        let followed = followed.map_err(|_| self.sender.ended())?;
+        if followed.frontiers != *since {
+            let changes = self
+                .engine
+                .table_changes(table, &since[&table.id], &followed.frontiers[&table.id])
+                .await?;
+            let mut changes =
+                Turn::take().await.run(changes.ok_or_else(|| self.sender.forgotten())?).await?;
+            while let Some(changes) = changes.try_next().await? {
+                self.sender.add_changes(&changes).await?;
+            }
+            self.finish(&followed.frontiers).await?;
+        }
+        Ok(followed)
     }
 
     /// Returns the number that the frontiers of a table have in place of a generation. It changes

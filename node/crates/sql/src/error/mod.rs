@@ -7,11 +7,13 @@
 
 mod conversions;
 mod library;
+pub mod literals;
 mod phrases;
 mod position;
 mod quotes;
 mod state;
 pub mod type_names;
+mod violation;
 mod wording;
 
 use std::time::Duration;
@@ -22,6 +24,7 @@ use datafusion::error::DataFusionError;
 
 pub use self::position::Location;
 pub use self::state::SqlState;
+pub use self::violation::Violation;
 
 /// Starts the name of a function that replaces one of DataFusion's. Messages omit it.
 pub const REPLACEMENT_PREFIX: &str = "postgres_";
@@ -64,6 +67,7 @@ pub struct SqlError {
     /// The place that the parser reported.
     location: Option<Location>,
     retry_after: Option<Duration>,
+    is_lost_lease: bool,
     /// The problem and its remedy.
     reason: String,
 }
@@ -72,7 +76,20 @@ impl SqlError {
     /// Creates an error with the default SQLSTATE of its kind.
     pub fn new(kind: ErrorKind, reason: impl Into<String>) -> SqlError {
         let state = SqlState::of_kind(kind);
-        SqlError { kind, state, location: None, retry_after: None, reason: reason.into() }
+        let reason = reason.into();
+        SqlError { kind, state, location: None, retry_after: None, is_lost_lease: false, reason }
+    }
+
+    /// Marks this as the error of a request that only the node with a lease could serve.
+    #[must_use]
+    pub fn under_lease(self) -> SqlError {
+        SqlError { is_lost_lease: self.kind == ErrorKind::Unavailable, ..self }
+    }
+
+    /// Returns true if a node failed while it held rows for the statement. A new plan would read
+    /// another copy.
+    pub fn is_lost_lease(&self) -> bool {
+        self.is_lost_lease
     }
 
     /// Returns the category of the error.

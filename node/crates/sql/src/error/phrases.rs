@@ -6,8 +6,10 @@
 use super::{ErrorKind, SqlState};
 
 /// The codes of invalid arguments, each with the phrases that select it. The first match counts.
-const INVALID_ARGUMENTS: [(SqlState, &[&str]); 15] = [
+const INVALID_ARGUMENTS: [(SqlState, &[&str]); 17] = [
     (SqlState::UniqueViolation, &["duplicate key value"]),
+    (SqlState::CheckViolation, &["violates check constraint"]),
+    (SqlState::SequenceExhausted, &["value of sequence"]),
     (SqlState::DivisionByZero, &["division by zero", "divide by zero"]),
     (SqlState::InvalidRegex, &["invalid regular expression"]),
     (SqlState::NumericOutOfRange, &["overflow", "out of range"]),

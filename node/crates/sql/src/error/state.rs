@@ -34,6 +34,8 @@ states! {
     InvalidDatetimeFormat = "22007",
     /// A date, time or interval is out of range.
     DatetimeOverflow = "22008",
+    /// A sequence has no further value.
+    SequenceExhausted = "2200H",
     /// A divisor is zero.
     DivisionByZero = "22012",
     /// A regular expression is malformed.
@@ -44,8 +46,10 @@ states! {
     InvalidText = "22P02",
     /// A column that is `NOT NULL` has no value.
     NotNullViolation = "23502",
-    /// A primary key exists already.
+    /// A primary or unique key exists already.
     UniqueViolation = "23505",
+    /// A row makes the condition of a constraint false.
+    CheckViolation = "23514",
     /// A read-only transaction attempts a write.
     ReadOnlyTransaction = "25006",
     /// A statement follows an error in its transaction.
@@ -54,6 +58,8 @@ states! {
     IdleInTransactionTimeout = "25P03",
     /// A transaction has been open for too long.
     TransactionTimeout = "25P04",
+    /// Another object needs the one that is dropped.
+    DependentObjects = "2BP01",
     /// A savepoint does not exist.
     InvalidSavepoint = "3B001",
     /// A schema does not exist.
@@ -74,10 +80,18 @@ states! {
     AmbiguousColumn = "42702",
     /// A column does not exist.
     UndefinedColumn = "42703",
+    /// A constraint does not exist.
+    UndefinedObject = "42704",
+    /// A constraint exists already.
+    DuplicateObject = "42710",
     /// An aggregate or an ungrouped column is misplaced.
     GroupingError = "42803",
     /// An expression has the wrong type.
     DatatypeMismatch = "42804",
+    /// A foreign key does not fit the table that it references.
+    InvalidForeignKey = "42830",
+    /// A statement gives a value to a column that is `GENERATED ALWAYS`.
+    GeneratedAlways = "428C9",
     /// No function has this name and these argument types.
     UndefinedFunction = "42883",
     /// No operator takes these types.
@@ -88,12 +102,18 @@ states! {
     DuplicateSchema = "42P06",
     /// A table or another object exists already.
     DuplicateTable = "42P07",
+    /// `ON CONFLICT` names no unique key.
+    InvalidColumnReference = "42P10",
+    /// A table would have two primary keys.
+    InvalidTableDefinition = "42P16",
     /// A window function is misplaced.
     WindowingError = "42P20",
     /// Memory or another resource is exhausted.
     OutOfMemory = "53200",
     /// A configured limit is reached.
     LimitExceeded = "53400",
+    /// An object is not in the state that a statement needs.
+    NotInPrerequisiteState = "55000",
     /// Another transaction has locked a row.
     LockNotAvailable = "55P03",
     /// The statement was cancelled or timed out.

@@ -1,13 +1,13 @@
 //! Replaces Arrow's names of types in a message by those of SQL.
 
-use super::quotes;
+use super::{literals, quotes};
 
 /// Maximum nesting depth of the types that are named in full.
 const DEPTH_MAX: usize = 16;
 
 /// Returns the message with SQL's names for types, and with `Int64(1)` as `1`.
 pub fn in_sql(message: &str) -> String {
-    replace(message, 0)
+    replace(&literals::in_sql(message), 0)
 }
 
 fn replace(message: &str, depth: usize) -> String {

@@ -182,6 +182,11 @@ const OPERATORS: &[Rule] = &[
 const VALUES: &[Rule] = &[
     (r"Divide by zero", Invalid(SqlState::DivisionByZero), "division by zero"),
     (
+        r"(?<type>Int\d+)Array overflow on abs",
+        Invalid(SqlState::NumericOutOfRange),
+        "the result of abs is out of range for type {type}: cast its argument to NUMERIC",
+    ),
+    (
         r"Cannot cast string '(?<value>\s*[+-]?[0-9]+\s*)' to value of (?<type>U?Int\d+) type$",
         Invalid(SqlState::NumericOutOfRange),
         "value \"{value}\" is out of range for type {type}",
@@ -271,6 +276,16 @@ const CLAUSES: &[Rule] = &[
         r"Inconsistent data type across values list .* Was (?<left>.*) but found (?<right>.*)",
         Invalid(SqlState::DatatypeMismatch),
         "VALUES types {left} and {right} cannot be matched",
+    ),
+    (
+        r"Inconsistent metadata across values list",
+        Invalid(SqlState::DatatypeMismatch),
+        "the types in a column of VALUES cannot be matched; cast all values to one type",
+    ),
+    (
+        r"Cannot project plan column",
+        Invalid(SqlState::DatatypeMismatch),
+        "the column types of a recursive query cannot be matched; cast both terms to one type",
     ),
     (
         r"Too many columns! The subquery",

@@ -13,6 +13,7 @@
 //!     [USING (condition)] [WITH CHECK (condition)]
 //! DROP POLICY [IF EXISTS] name ON table
 //! GRANT CREATE ON SCHEMA name, … TO role, …
+//! GRANT SELECT, USAGE ON CONSUMER 'owner/name', … TO role, …
 //! SHOW USERS | ROLES | GRANTS
 //! quotas: max_queries = 4, max_append_bytes_per_second = '10 MB', max_query_memory = none
 //! ```
@@ -25,7 +26,7 @@ use alluvium_core::foreign::{ForeignKind, Wrapper};
 use alluvium_core::meta::access::caller::Secret;
 use alluvium_core::meta::access::{
     AccessCommand, CONDITION_BYTES_MAX, Granted, Object, Policy, PolicyClauses, Privilege, Quota,
-    QuotaChanges, RowCommand,
+    QuotaChanges, RowCommand, consumers,
 };
 use alluvium_core::meta::{PUBLIC, check_role_name};
 use alluvium_formats::sql::dialect::Sql;
@@ -322,8 +323,20 @@ fn granted(parser: &mut Parser) -> Result<Granted, SqlError> {
     let after = &parser.peek_nth_token_ref(1).token;
     let has_name =
         matches!(after, Token::Word(_)) && !is_word(after, "TO") && !is_word(after, "FROM");
+    if matches!(after, Token::SingleQuotedString(_)) && words(parser, &["CONSUMER"]) {
+        return on_consumers(parser, &names);
+    }
+    if has_name && words(parser, &["CONSUMER"]) {
+        return Err(SqlError::syntax(CONSUMER_FORM));
+    }
     if has_name && words(parser, &["SCHEMA"]) {
         return on_schemas(parser, &names);
+    }
+    if has_name && words(parser, &["FUNCTION"]) {
+        return super::function::granted(parser, &names);
+    }
+    if has_name && words(parser, &["SEQUENCE"]) {
+        return on_sequences(parser, &names);
     }
     if words(parser, &["FOREIGN", "SERVER"]) {
         let servers =
@@ -370,6 +383,45 @@ fn on_foreign(
         });
     }
     Ok(Granted::Privileges(privileges, keys.map(Object::Table).collect()))
+}
+
+/// Parses the sequences of a grant. `USAGE` is kept as the right to append.
+fn on_sequences(parser: &mut Parser, names: &[String]) -> Result<Granted, SqlError> {
+    let mut privileges = BTreeSet::new();
+    for name in names {
+        privileges.extend(match name.as_str() {
+            "all" => [Privilege::Select, Privilege::Append, Privilege::Update].as_slice(),
+            "select" => &[Privilege::Select],
+            "usage" => &[Privilege::Append],
+            "update" => &[Privilege::Update],
+            _ => {
+                let reason = "the privileges on a sequence are USAGE, SELECT and UPDATE";
+                return Err(SqlError::unsupported(reason));
+            }
+        });
+    }
+    let sequences = list(parser, stream_name)?.into_iter().map(Object::Table);
+    Ok(Granted::Privileges(privileges, sequences.collect()))
+}
+
+const CONSUMER_FORM: &str = "name a consumer in quotes and with its owner, as in 'ann/mailer'";
+
+/// Parses the names after `ON CONSUMER`.
+fn on_consumers(parser: &mut Parser, names: &[String]) -> Result<Granted, SqlError> {
+    let mut privileges = BTreeSet::new();
+    for name in names {
+        privileges.extend(match name.as_str() {
+            "all" => &[Privilege::Select, consumers::USAGE][..],
+            "select" => &[Privilege::Select],
+            "usage" => &[consumers::USAGE],
+            _ => return Err(SqlError::unsupported("a consumer's privileges are SELECT and USAGE")),
+        });
+    }
+    let keys = list(parser, |parser| {
+        let key = parser.parse_literal_string()?;
+        consumers::parse_key(&key).map(|_| key).ok_or_else(|| SqlError::syntax(CONSUMER_FORM))
+    })?;
+    Ok(Granted::Privileges(privileges, keys.into_iter().map(Object::Consumer).collect()))
 }
 
 /// Parses the names after `ON SCHEMA`.

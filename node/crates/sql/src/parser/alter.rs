@@ -2,22 +2,27 @@
 //!
 //! ```text
 //! ADD [COLUMN] [IF NOT EXISTS] column definition
-//! DROP [COLUMN] [IF EXISTS] column [RESTRICT]
-//! RENAME [COLUMN] column TO name
-//! ALTER [COLUMN] column [SET DATA] TYPE type
+//! ADD constraint | VALIDATE CONSTRAINT name
+//! DROP [COLUMN | CONSTRAINT] [IF EXISTS] name [RESTRICT | CASCADE]
+//! RENAME [COLUMN | CONSTRAINT] name TO name
+//! ALTER [COLUMN] column {[SET DATA] TYPE type [USING expression] | SET NOT NULL}
+//! ALTER [COLUMN] column {ADD GENERATED … AS IDENTITY … | DROP IDENTITY [IF EXISTS]}
+//! ALTER [COLUMN] column {SET GENERATED {ALWAYS | BY DEFAULT} | SET clause | RESTART …} …
 //! ALTER [COLUMN] column {DROP NOT NULL | SET DEFAULT expression | DROP DEFAULT | DROP EXPRESSION}
 //! ALTER [COLUMN] column {SET EPOCH unit | DROP EPOCH}
 //! SET (option = value, …)
 //! ```
 
 use alluvium_core::index::IndexChange;
-use alluvium_core::schema::{Column, ColumnType, EpochUnit};
+use alluvium_core::schema::{ColumnType, DeclaredType, EpochUnit, Identity};
 use datafusion::sql::sqlparser::parser::Parser;
 
-use super::column_type::column_type;
-use super::columns::{column_definition, default_expression};
+use super::column_type::declared_type;
+use super::columns::{Elements, column_definition, default_expression, identity, whole_expression};
+use super::constraint;
+use super::sequence::SequenceClauses;
 use super::stream::pairs;
-use super::words::{expect, identifier, is_word, words};
+use super::words::{expect, identifier, words};
 use crate::error::SqlError;
 use crate::parser::tag::CommandTag;
 
@@ -36,9 +41,21 @@ pub struct Alter {
 #[expect(missing_docs, reason = "the parts are named after their clauses")]
 pub enum Action {
     Add {
-        column: Column,
+        elements: Box<Elements>,
         if_not_exists: bool,
+        /// True after `ALTER TABLE ONLY`, with which `pg_dump` may add `UNIQUE` before the key.
+        may_precede_key: bool,
     },
+    DropConstraint {
+        name: String,
+        if_exists: bool,
+    },
+    /// Renames a constraint, an index, or both if they belong together.
+    RenameConstraint {
+        name: String,
+        to: String,
+    },
+    Validate(String),
     Drop {
         column: String,
         if_exists: bool,
@@ -57,7 +74,11 @@ pub enum Action {
 #[expect(missing_docs, reason = "the parts are named after their clauses")]
 pub enum ColumnChange {
     Rename(String),
-    Type(ColumnType),
+    Type { to: ColumnType, declared: Option<DeclaredType>, using: Option<String> },
+    AddIdentity(Identity, Box<SequenceClauses>),
+    SetIdentity(Option<Identity>, Box<SequenceClauses>),
+    DropIdentity { if_exists: bool },
+    SetNotNull,
     DropNotNull,
     Default(Option<String>),
     DropExpression,
@@ -66,24 +87,30 @@ pub enum ColumnChange {
 
 pub(super) fn action(parser: &mut Parser) -> Result<Action, SqlError> {
     if words(parser, &["ADD"]) {
-        refuse_constraint(parser)?;
-        words(parser, &["COLUMN"]);
-        let if_not_exists = words(parser, &["IF", "NOT", "EXISTS"]);
-        let column = column_definition(parser)?;
-        if column.options.is_key {
-            return Err(SqlError::unsupported("a primary key cannot be added: create a new table"));
+        let mut elements = Box::<Elements>::default();
+        let mut if_not_exists = false;
+        if words(parser, &["COLUMN"]) || !constraint::parse(parser, None, &mut elements)? {
+            if_not_exists = words(parser, &["IF", "NOT", "EXISTS"]);
+            column_definition(parser, &mut elements)?;
         }
-        Ok(Action::Add { column, if_not_exists })
+        Ok(Action::Add { elements, if_not_exists, may_precede_key: false })
     } else if words(parser, &["DROP"]) {
-        refuse_constraint(parser)?;
-        words(parser, &["COLUMN"]);
-        let (if_exists, column) = (words(parser, &["IF", "EXISTS"]), identifier(parser)?);
-        if !words(parser, &["RESTRICT"]) && words(parser, &["CASCADE"]) {
-            return Err(SqlError::unsupported(
-                "DROP COLUMN … CASCADE is not supported: drop the views that read the column first",
-            ));
-        }
-        Ok(Action::Drop { column, if_exists })
+        let is_constraint = !words(parser, &["COLUMN"]) && words(parser, &["CONSTRAINT"]);
+        let if_exists = words(parser, &["IF", "EXISTS"]);
+        let name = identifier(parser)?;
+        // A view may have the only copy of its history, so even `CASCADE` drops none.
+        let _ = words(parser, &["RESTRICT"]) || words(parser, &["CASCADE"]);
+        Ok(if is_constraint {
+            Action::DropConstraint { name, if_exists }
+        } else {
+            Action::Drop { column: name, if_exists }
+        })
+    } else if words(parser, &["VALIDATE", "CONSTRAINT"]) {
+        Ok(Action::Validate(identifier(parser)?))
+    } else if words(parser, &["RENAME", "CONSTRAINT"]) {
+        let name = identifier(parser)?;
+        expect(parser, "TO")?;
+        Ok(Action::RenameConstraint { name, to: identifier(parser)? })
     } else if words(parser, &["RENAME"]) {
         words(parser, &["COLUMN"]);
         let column = identifier(parser)?;
@@ -99,31 +126,15 @@ pub(super) fn action(parser: &mut Parser) -> Result<Action, SqlError> {
     }
 }
 
-fn refuse_constraint(parser: &Parser) -> Result<(), SqlError> {
-    // These words are reserved in PostgreSQL, so none of them is the name of a column.
-    let reserved = ["CONSTRAINT", "PRIMARY", "UNIQUE", "FOREIGN", "CHECK"];
-    if reserved.iter().any(|word| is_word(&parser.peek_token_ref().token, word)) {
-        return Err(SqlError::unsupported("the only constraint of a stream is NOT NULL"));
-    }
-    Ok(())
-}
-
 fn column_change(parser: &mut Parser) -> Result<ColumnChange, SqlError> {
     if words(parser, &["TYPE"]) || words(parser, &["SET", "DATA", "TYPE"]) {
-        let column_type = column_type(parser)?;
-        if words(parser, &["USING"]) {
-            return Err(SqlError::unsupported(
-                "USING is not supported: stored events are not rewritten; add a generated column, \
-                 or convert the values in a view",
-            ));
-        }
-        Ok(ColumnChange::Type(column_type))
+        let (to, declared) = declared_type(parser)?;
+        let using = words(parser, &["USING"]).then(|| whole_expression(parser)).transpose()?;
+        Ok(ColumnChange::Type { to, declared, using })
     } else if words(parser, &["DROP", "NOT", "NULL"]) {
         Ok(ColumnChange::DropNotNull)
     } else if words(parser, &["SET", "NOT", "NULL"]) {
-        Err(SqlError::unsupported(
-            "SET NOT NULL is not supported: stored events may have nulls; filter them in a view",
-        ))
+        Ok(ColumnChange::SetNotNull)
     } else if words(parser, &["SET", "DEFAULT"]) {
         Ok(ColumnChange::Default(Some(default_expression(parser)?)))
     } else if words(parser, &["DROP", "DEFAULT"]) {
@@ -137,7 +148,35 @@ fn column_change(parser: &mut Parser) -> Result<ColumnChange, SqlError> {
     } else if words(parser, &["DROP", "EPOCH"]) {
         Ok(ColumnChange::Epoch(None))
     } else {
-        let expected = "TYPE, DROP NOT NULL, SET DEFAULT, DROP DEFAULT, DROP EXPRESSION, SET EPOCH or DROP EPOCH";
-        Ok(parser.expected(expected, parser.peek_token())?)
+        identity_change(parser)
     }
+}
+
+fn identity_change(parser: &mut Parser) -> Result<ColumnChange, SqlError> {
+    if words(parser, &["DROP", "IDENTITY"]) {
+        return Ok(ColumnChange::DropIdentity { if_exists: words(parser, &["IF", "EXISTS"]) });
+    }
+    if words(parser, &["ADD"]) {
+        return match identity(parser)? {
+            Some((kind, clauses)) => Ok(ColumnChange::AddIdentity(kind, Box::new(clauses))),
+            None => Ok(parser.expected("GENERATED … AS IDENTITY", parser.peek_token())?),
+        };
+    }
+    let mut kind = None;
+    let mut clauses = SequenceClauses::default();
+    loop {
+        words(parser, &["SET"]);
+        if words(parser, &["GENERATED", "ALWAYS"]) {
+            kind = Some(Identity::Always);
+        } else if words(parser, &["GENERATED", "BY", "DEFAULT"]) {
+            kind = Some(Identity::ByDefault);
+        } else if !clauses.parse_one(parser)? {
+            break;
+        }
+    }
+    if kind.is_none() && clauses == SequenceClauses::default() {
+        let expected = "TYPE, or SET or DROP with NOT NULL, DEFAULT, EXPRESSION, IDENTITY or EPOCH";
+        return Ok(parser.expected(expected, parser.peek_token())?);
+    }
+    Ok(ColumnChange::SetIdentity(kind, Box::new(clauses)))
 }

@@ -16,13 +16,16 @@ use std::time::Duration;
 
 use alluvium_formats::sql::dialect::Sql;
 use datafusion::sql::sqlparser::parser::Parser;
-use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::alter::{self, Alter};
+use super::alter::{self, Action, Alter};
+use super::comment::{self, CommentTarget};
+use super::function::FunctionStatement;
 use super::index::{self, CreateIndex, DropIndexes};
-use super::name::{simple_name, stream_name};
-use super::view::altered_history;
-use super::words::{end, expect, identifier, list, words};
+use super::name::{name_parts, relation_name, simple_name, stream_name, written_name};
+use super::sequence::{self, SequenceStatement};
+use super::view::{AlteredOptions, ShardChange, altered_options};
+use super::words::{end, expect, identifier, is_word, list, words};
 use crate::error::SqlError;
 use crate::parser::tag::CommandTag;
 
@@ -33,11 +36,16 @@ pub enum CatalogStatement {
     CreateSchema { name: String, if_not_exists: bool, owner: Option<String> },
     CreateIndex(CreateIndex),
     DropIndexes(DropIndexes),
+    RenameIndex { name: String, if_exists: bool, to: String },
+    Sequence(Box<SequenceStatement>),
+    Comment { target: CommentTarget, text: String },
     Drop(DropObjects),
+    Function(FunctionStatement),
     Rename(Rename),
     Alter(Alter),
     SetOwner { kind: ObjectKind, name: String, owner: String },
     SetHistory { name: String, if_exists: bool, history: Option<Duration> },
+    SetShards { name: String, if_exists: bool, change: ShardChange },
     Refresh { name: String },
 }
 
@@ -65,7 +73,7 @@ pub struct Rename {
 }
 
 /// The part of a qualified name that changes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[expect(missing_docs, reason = "the parts are named after their clauses")]
 pub enum NewName {
     Name(String),
@@ -123,7 +131,9 @@ pub(super) fn is_catalog_statement(words: &[&str]) -> bool {
     matches!(
         words,
         ["CREATE", "SCHEMA", ..]
-            | ["CREATE" | "DROP", "INDEX", ..]
+            | ["CREATE" | "ALTER" | "DROP", "INDEX" | "SEQUENCE", ..]
+            | ["CREATE", "UNIQUE", "INDEX", ..]
+            | ["COMMENT", "ON", ..]
             | ["DROP" | "ALTER", "SCHEMA" | "STREAM" | "TABLE" | "VIEW" | "MATERIALIZED", ..]
             | ["REFRESH", "MATERIALIZED", "VIEW", ..]
     )
@@ -136,6 +146,19 @@ pub(super) fn parse(tokens: Vec<TokenWithSpan>) -> Result<CatalogStatement, SqlE
         create_schema(parser)?
     } else if words(parser, &["CREATE", "INDEX"]) {
         CatalogStatement::CreateIndex(index::create(parser)?)
+    } else if words(parser, &["CREATE", "UNIQUE", "INDEX"]) {
+        CatalogStatement::CreateIndex(CreateIndex { is_unique: true, ..index::create(parser)? })
+    } else if words(parser, &["ALTER", "INDEX"]) {
+        let if_exists = words(parser, &["IF", "EXISTS"]);
+        let name = written_name(&name_parts(parser)?)?;
+        expect(parser, "RENAME")?;
+        expect(parser, "TO")?;
+        CatalogStatement::RenameIndex { name, if_exists, to: identifier(parser)? }
+    } else if let Some(statement) = sequence::parse(parser)? {
+        CatalogStatement::Sequence(Box::new(statement))
+    } else if words(parser, &["COMMENT", "ON"]) {
+        let (target, text) = comment::parse(parser)?;
+        CatalogStatement::Comment { target, text }
     } else if words(parser, &["DROP", "INDEX"]) {
         CatalogStatement::DropIndexes(index::drop(parser)?)
     } else if words(parser, &["DROP"]) {
@@ -157,7 +180,7 @@ pub(super) fn parse(tokens: Vec<TokenWithSpan>) -> Result<CatalogStatement, SqlE
 }
 
 /// Returns the error for `WITH NO DATA`.
-pub(super) fn without_data() -> SqlError {
+fn without_data() -> SqlError {
     SqlError::unsupported(
         "WITH NO DATA is not supported: a materialized view is always current; leave it out",
     )
@@ -186,22 +209,44 @@ fn drop_objects(parser: &mut Parser) -> Result<DropObjects, SqlError> {
 fn alter(parser: &mut Parser) -> Result<CatalogStatement, SqlError> {
     let kind = ObjectKind::parse(parser)?;
     let if_exists = words(parser, &["IF", "EXISTS"]);
+    // A table may itself be named "only".
+    let second = parser.peek_nth_token(1).token;
+    let is_action = ["ADD", "DROP", "RENAME", "ALTER", "SET", "OWNER"]
+        .iter()
+        .any(|word| is_word(&second, word));
+    let is_only = matches!(second, Token::Word(_)) && !is_action && words(parser, &["ONLY"]);
     let name = kind.name_parser()(parser)?;
     if !if_exists && words(parser, &["OWNER", "TO"]) {
         return Ok(CatalogStatement::SetOwner { kind, name, owner: identifier(parser)? });
     }
     let is_table = kind != ObjectKind::Schema;
     let to = if is_table && words(parser, &["RENAME", "TO"]) {
-        NewName::Name(simple_name(parser)?)
+        NewName::Name(relation_name(parser)?)
     } else if is_table && words(parser, &["SET", "SCHEMA"]) {
         NewName::Schema(simple_name(parser)?)
     } else if matches!(kind, ObjectKind::Stream | ObjectKind::Table) {
         let tag = CommandTag::Alter(kind.keywords());
-        let actions = list(parser, alter::action)?;
+        let mut actions = list(parser, alter::action)?;
+        for action in &mut actions {
+            if let Action::Add { may_precede_key, elements, .. } = action {
+                if kind == ObjectKind::Stream && elements.key.is_some() {
+                    return Err(SqlError::unsupported(
+                        "a stream has no PRIMARY KEY: ALTER TABLE copies it into a table that has one",
+                    ));
+                }
+                *may_precede_key = is_only;
+            }
+        }
         return Ok(CatalogStatement::Alter(Alter { tag, name, if_exists, actions }));
     } else if is_table {
-        let history = altered_history(parser)?;
-        return Ok(CatalogStatement::SetHistory { name, if_exists, history });
+        return Ok(match altered_options(parser)? {
+            AlteredOptions::History(history) => {
+                CatalogStatement::SetHistory { name, if_exists, history }
+            }
+            AlteredOptions::Shards(change) => {
+                CatalogStatement::SetShards { name, if_exists, change }
+            }
+        });
     } else {
         return Err(SqlError::unsupported("ALTER SCHEMA supports only OWNER TO"));
     };

@@ -3,13 +3,13 @@
 //! The length of `VARCHAR(n)` and the precision of time types are accepted but ignored: text is
 //! unlimited and times have microsecond precision. A bare `NUMERIC` is `NUMERIC(38, 10)`.
 
-use alluvium_core::schema::{Column, ColumnType};
+use alluvium_core::schema::{Column, ColumnType, DeclaredType};
 use alluvium_formats::suggest;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
 use super::stream::nullable;
-use super::words::{identifier, words};
+use super::words::{identifier, is_word, words};
 use crate::error::{SqlError, SqlState};
 
 /// Maximum nesting depth of types.
@@ -51,6 +51,35 @@ pub fn column_type(parser: &mut Parser) -> Result<ColumnType, SqlError> {
         return Err(SqlError::syntax("unmatched > after a type"));
     }
     Ok(column_type)
+}
+
+/// Parses one type, and also returns its spelling if that says more.
+pub(super) fn declared_type(
+    parser: &mut Parser,
+) -> Result<(ColumnType, Option<DeclaredType>), SqlError> {
+    let first = parser.peek_token().token;
+    let is_varying = is_word(&parser.peek_nth_token_ref(1).token, "VARYING");
+    let after = |place: usize| parser.peek_nth_token(place + usize::from(is_varying)).token;
+    let number = match (after(1), after(2)) {
+        (Token::LParen, Token::Number(digits, _)) => digits.parse::<u32>().ok(),
+        _ => None,
+    };
+    let length = number.filter(|length| *length != 0);
+    let column_type = column_type(parser)?;
+    let declared = match column_type {
+        ColumnType::Text if is_varying || is_word(&first, "VARCHAR") => {
+            Some(DeclaredType::Varchar(length))
+        }
+        ColumnType::Text if is_word(&first, "CHAR") || is_word(&first, "CHARACTER") => {
+            Some(DeclaredType::Char(length.unwrap_or(1)))
+        }
+        ColumnType::Time | ColumnType::Timestamp | ColumnType::TimestampTz => {
+            number.map(DeclaredType::Precision)
+        }
+        ColumnType::Numeric { .. } if number.is_none() => Some(DeclaredType::Numeric),
+        _ => None,
+    };
+    Ok((column_type, declared))
 }
 
 struct Types {
@@ -119,7 +148,8 @@ impl Types {
             "DATE" => ColumnType::Date,
             "TIME" | "TIMESTAMP" | "DATETIME" | "TIMESTAMPTZ" => self.read_time(parser, &name)?,
             "INTERVAL" => ColumnType::Interval,
-            "JSON" | "JSONB" => ColumnType::Json,
+            "JSON" => ColumnType::Json,
+            "JSONB" => ColumnType::Jsonb,
             "ARRAY" | "LIST" => {
                 parser.expect_token(&Token::Lt)?;
                 let item = self.read(parser)?;

@@ -277,6 +277,7 @@ fn statement(parser: &mut Parser) -> Result<ForeignStatement, SqlError> {
 
 fn new_object(parser: &mut Parser, kind: ForeignKind) -> Result<NewObject, SqlError> {
     Ok(match kind {
+        ForeignKind::Function => return Err(SqlError::internal("a function is not foreign data")),
         ForeignKind::Secret => NewObject::Secret(secret(parser)?),
         ForeignKind::Server => {
             ["FOREIGN", "DATA", "WRAPPER"].into_iter().try_for_each(|word| expect(parser, word))?;
@@ -384,7 +385,12 @@ fn optional_columns(parser: &mut Parser) -> Result<Option<Vec<Column>>, SqlError
 
 /// Parses columns. NOT NULL is accepted and not kept, since nothing here could enforce it.
 fn columns(parser: &mut Parser) -> Result<Vec<Column>, SqlError> {
-    let plain = column_list(parser)?.0.into_iter().map(|column| {
+    let elements = column_list(parser)?;
+    if elements.declarations != Default::default() {
+        return Err(SqlError::unsupported("foreign data can have no constraints or sequences"));
+    }
+    let plain = elements.columns.into_iter().map(|mut column| {
+        column.options.declared = None;
         if column.options != Default::default() {
             return Err(SqlError::unsupported(format!(
                 "column \"{}\" of foreign data can have only a name and a type",

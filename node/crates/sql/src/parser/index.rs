@@ -1,8 +1,9 @@
 //! The parser for statements about indexes.
 //!
 //! ```text
-//! CREATE INDEX [CONCURRENTLY] [[IF NOT EXISTS] name] ON table [USING method]
-//!     (column [ASC | DESC] [NULLS FIRST | NULLS LAST], …)
+//! CREATE [UNIQUE] INDEX [CONCURRENTLY] [[IF NOT EXISTS] name] ON table [USING method]
+//!     (column [ASC | DESC] [NULLS FIRST | NULLS LAST], …) [NULLS [NOT] DISTINCT] [WHERE condition]
+//! ALTER INDEX [IF EXISTS] name RENAME TO name
 //! DROP INDEX [CONCURRENTLY] [IF EXISTS] name, … [CASCADE | RESTRICT]
 //! ```
 
@@ -10,8 +11,10 @@ use alluvium_core::index::IndexColumn;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
+use super::columns::whole_expression;
+use super::constraint::nulls_distinct;
 use super::name::{name_parts, stream_name, written_name};
-use super::words::{expect, identifier, is_word, list, words};
+use super::words::{expect, identifier, is_word, list, names, words};
 use crate::error::SqlError;
 
 /// A `CREATE INDEX` statement.
@@ -22,6 +25,9 @@ pub struct CreateIndex {
     pub if_not_exists: bool,
     pub table: String,
     pub columns: Vec<IndexColumn>,
+    pub is_unique: bool,
+    pub nulls_distinct: bool,
+    pub predicate: Option<String>,
 }
 
 /// A `DROP INDEX` statement.
@@ -47,7 +53,21 @@ pub(super) fn create(parser: &mut Parser) -> Result<CreateIndex, SqlError> {
     parser.expect_token(&Token::LParen)?;
     let columns = list(parser, column)?;
     parser.expect_token(&Token::RParen)?;
-    Ok(CreateIndex { name, if_not_exists, table, columns })
+    // An index holds all columns anyway.
+    if words(parser, &["INCLUDE"]) {
+        names(parser)?;
+    }
+    let nulls_distinct = nulls_distinct(parser);
+    let predicate = words(parser, &["WHERE"]).then(|| whole_expression(parser)).transpose()?;
+    Ok(CreateIndex {
+        name,
+        if_not_exists,
+        table,
+        columns,
+        is_unique: false,
+        nulls_distinct,
+        predicate,
+    })
 }
 
 fn column(parser: &mut Parser) -> Result<IndexColumn, SqlError> {
@@ -57,6 +77,10 @@ fn column(parser: &mut Parser) -> Result<IndexColumn, SqlError> {
         ));
     }
     let name = identifier(parser)?;
+    // Text is ordered by its bytes, so an operator class changes nothing.
+    if matches!(&parser.peek_token_ref().token, Token::Word(word) if word.value.ends_with("_ops")) {
+        parser.next_token();
+    }
     let descending = !words(parser, &["ASC"]) && words(parser, &["DESC"]);
     let nulls_first =
         words(parser, &["NULLS", "FIRST"]) || !words(parser, &["NULLS", "LAST"]) && descending;

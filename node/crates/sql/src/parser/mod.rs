@@ -10,26 +10,39 @@ mod as_of;
 pub mod between;
 pub mod catalog;
 pub mod column_type;
-pub(crate) mod columns;
+pub mod columns;
+pub mod comment;
+mod constraint;
 mod consumer;
 pub mod foreign;
+pub mod function;
 pub mod index;
 pub mod input_options;
+pub mod key_clauses;
 pub(crate) mod like_escape;
 pub mod literal;
+pub mod literal_rows;
 mod locking;
+pub mod markers;
 pub mod name;
 mod operators;
 pub mod parameters;
 mod path_table;
 pub mod pg_calls;
+mod pg_columns;
 pub(crate) mod pg_empty_tables;
+pub mod pg_oid_casts;
 pub mod pg_syntax;
+pub mod sequence;
+pub mod show_create;
+pub mod stored_text;
 pub mod stream;
 pub mod system_time;
 pub mod tag;
+pub mod temporary;
 pub mod view;
 mod window_tables;
+pub mod with_writes;
 pub(crate) mod words;
 
 use alluvium_core::schema::HIDDEN_COLUMNS;
@@ -65,14 +78,14 @@ pub enum Statement {
     ReadAsOf { query: Box<Read>, time: Box<Read> },
     /// `INSERT INTO stream …`
     Insert { insert: Box<ast::Insert>, names_hidden: bool },
-    /// `UPDATE` or `DELETE`
+    /// `UPDATE`, `DELETE`, `MERGE`, `TRUNCATE`, or any statement with writes inside `WITH`
     Change(Box<ast::Statement>),
     /// `CREATE STREAM` or `CREATE TABLE`
     CreateStream { definition: Box<StreamDefinition>, if_not_exists: bool, tag: CommandTag },
     /// `CREATE STREAM … AS query`
     CreateStreamAs(Box<CreateAs>),
-    /// `SHOW CREATE STREAM x`, with the written name.
-    ShowCreate { name: String },
+    /// `SHOW CREATE`, with the written name.
+    ShowCreate { kind: show_create::ShownKind, name: String },
     /// A statement about schemas, or about any kind of object.
     Catalog(CatalogStatement),
     /// A statement that brings back a stream, or is about a producer or consumer.
@@ -128,8 +141,12 @@ pub fn parse(sql: &str, parameters: Placeholders<'_>) -> Result<Statement, SqlEr
     check_chains(&tokens)?;
     let tokens: Vec<TokenWithSpan> =
         tokens.into_iter().filter(|token| !is_separator(&token.token)).collect();
+    let tokens = temporary::rewrite(tokens)?;
     let words: Vec<String> = leading_words(&tokens);
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
+    if function::is_function_statement(&tokens) {
+        return Ok(Statement::Catalog(CatalogStatement::Function(function::parse(sql, tokens)?)));
+    }
     if foreign::is_foreign_statement(&words) {
         return foreign::parse(tokens).map(Statement::Foreign);
     }
@@ -151,7 +168,7 @@ pub fn parse(sql: &str, parameters: Placeholders<'_>) -> Result<Statement, SqlEr
     if let Placeholders::Values(values) = parameters {
         check_parameters(&tokens, |index| values.get(index)?.text.as_deref())?;
     }
-    let mut tokens = spell_table(&words, tokens);
+    let mut tokens = key_clauses::plain_sequence_calls(spell_table(&words, tokens));
     let time = as_of::take(&mut tokens)?;
     let mut statement = parse_words(&words, parameters.put_into(tokens)?)?;
     if let Statement::Read(Read { statement: Parsed::Statement(read), .. }) = &mut statement
@@ -197,14 +214,15 @@ fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, 
         ["DROP", "PRODUCER", ..] => stream::parse_drop_producer(tokens),
         ["SHOW", "STREAMS" | "TABLES"] => Ok(Statement::ShowStreams),
         ["SHOW", "INDEXES"] => Ok(Statement::ShowIndexes),
-        ["SHOW", "CREATE", "STREAM" | "TABLE", ..] => stream::parse_show_create(tokens),
+        ["SHOW", "CREATE", ..] => show_create::parse(tokens),
         ["DESCRIBE" | "DESC", ..] => stream::parse_describe(tokens, 1),
         ["SHOW", "COLUMNS", "FROM" | "IN", ..] => stream::parse_describe(tokens, 3),
+        _ if with_writes::is_write(tokens.iter().map(|it| &it.token)) => parse_write(tokens),
         ["SELECT" | "WITH" | "VALUES" | "FROM" | "TABLE", ..] | [] => {
             parse_read(tokens, CommandTag::Select)
         }
         ["EXPLAIN", ..] => parse_read(tokens, CommandTag::Explain),
-        ["INSERT" | "UPDATE" | "DELETE", ..] => parse_write(tokens),
+        ["INSERT" | "UPDATE" | "DELETE" | "MERGE" | "TRUNCATE", ..] => parse_write(tokens),
         ["KILL", "QUERY", ..] => parse_kill(&tokens),
         ["KILL", "TRANSACTION", ..] => {
             transaction_id("KILL", &tokens).map(|id| Statement::KillTransaction { id })
@@ -222,14 +240,23 @@ fn parse_words(words: &[&str], tokens: Vec<TokenWithSpan>) -> Result<Statement, 
 
 /// Returns true if the text begins like a query, so that running it cannot change anything.
 pub fn starts_query(sql: &str) -> bool {
-    let first = tokens(sql).unwrap_or_default().into_iter().find(|token| *token != Token::LParen);
+    let tokens = tokens(sql).unwrap_or_default();
+    let first = tokens.iter().find(|token| **token != Token::LParen);
     let Some(Token::Word(word)) = first else { return false };
     ["SELECT", "WITH", "VALUES", "FROM", "TABLE"].contains(&word.value.to_uppercase().as_str())
+        && !with_writes::is_write(tokens.iter())
 }
 
 /// Returns the number of parameters in a statement.
 pub fn parameter_count(sql: &str) -> Result<usize, SqlError> {
-    parameters::count(&tokenize(sql)?)
+    let tokens = spanned_tokens(sql)?;
+    // The body of a function has parameters of its own.
+    if function::is_function_statement(&tokens) { Ok(0) } else { parameters::count(&tokens) }
+}
+
+/// Like [`tokens`], with their positions.
+pub fn spanned_tokens(sql: &str) -> Result<Vec<TokenWithSpan>, SqlError> {
+    Ok(tokenize(sql)?.into_iter().filter(|token| !is_separator(&token.token)).collect())
 }
 
 /// Returns the tokens of a statement, without whitespace and semicolons.
@@ -285,7 +312,7 @@ fn names_hidden(tokens: &[TokenWithSpan]) -> bool {
 }
 
 fn parse_tokens(tokens: Vec<TokenWithSpan>) -> Result<Parsed, SqlError> {
-    let tokens = locking::normalize(system_time::mark(tokens)?);
+    let tokens = locking::normalize(system_time::mark(markers::mark(tokens)?)?);
     let tokens = window_tables::without_keyword(between::mark_symmetric(tokens));
     let mut statements = parsing::metered(Sql, tokens.len(), |dialect| {
         let parser = DFParserBuilder::new(tokens).with_dialect(dialect);
@@ -315,7 +342,6 @@ fn parse_read(tokens: Vec<TokenWithSpan>, tag: CommandTag) -> Result<Statement, 
         return Err(refusal(&words));
     }
     pg_calls::rewrite(&mut statement);
-    let mut statement = pg_empty_tables::simplify(statement);
     like_escape::spell_escapes(&mut statement);
     Ok(Statement::Read(Read { statement, names_hidden, tag }))
 }
@@ -353,14 +379,24 @@ fn is_query(statement: &Parsed) -> bool {
     }
 }
 
-/// Parses `INSERT`, `UPDATE` or `DELETE`.
-fn parse_write(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
+/// Parses `INSERT`, `UPDATE`, `DELETE`, `MERGE` or `TRUNCATE`.
+fn parse_write(mut tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
+    let overriding = key_clauses::take_overriding(&mut tokens);
+    key_clauses::drop_index_predicate(&mut tokens);
     let names_hidden = names_hidden(&tokens);
-    let mut parsed = parse_tokens(tokens)?;
+    let mut parsed = parse_tokens(pg_syntax::fill_select_lists(tokens))?;
     like_escape::spell_escapes(&mut parsed);
     let Parsed::Statement(statement) = parsed else { return Err(refusal(&[])) };
-    let ast::Statement::Insert(insert) = *statement else {
-        return Ok(Statement::Change(statement));
+    let mut statement = with_writes::unwrap(*statement)?;
+    if let ast::Statement::Insert(insert) = &mut statement {
+        insert.priority = overriding;
+    }
+    to_write(statement, names_hidden)
+}
+
+fn to_write(statement: ast::Statement, names_hidden: bool) -> Result<Statement, SqlError> {
+    let ast::Statement::Insert(insert) = statement else {
+        return Ok(Statement::Change(Box::new(statement)));
     };
     if insert.overwrite || insert.replace_into || insert.or.is_some() {
         return Err(SqlError::unsupported(
@@ -399,7 +435,8 @@ const STATEMENTS: &str = "statements are SELECT, WITH, VALUES, EXPLAIN, INSERT, 
     RESUME VIEW, CANCEL VIEW, KILL QUERY, CREATE, ALTER and DROP USER, ROLE and POLICY, GRANT, \
     REVOKE, SHOW USERS, SHOW ROLES, SHOW GRANTS, CREATE and DROP TABLE and SCHEMA, ALTER STREAM, \
     ALTER VIEW, SHOW CREATE STREAM, UPDATE, DELETE, CREATE INDEX, DROP INDEX, SHOW INDEXES, COPY, \
-    KILL TRANSACTION, SHOW TRANSACTION, \
+    KILL TRANSACTION, SHOW TRANSACTION, MERGE, TRUNCATE, CREATE and DROP FUNCTION, \
+    CREATE, ALTER and DROP SEQUENCE, COMMENT ON, \
     CREATE and DROP SECRET, SERVER, FOREIGN TABLE, SOURCE and SINK, and IMPORT FOREIGN SCHEMA";
 
 /// Returns the error for an unsupported statement, based on its leading words.
@@ -409,9 +446,6 @@ fn refusal(words: &[&str]) -> SqlError {
         ["CREATE", "OR" | "EXTERNAL" | "TEMP" | "TEMPORARY" | "UNLOGGED", ..] => {
             "this kind of table or view is not supported: use CREATE STREAM or CREATE VIEW".into()
         }
-        ["CREATE", "UNIQUE", ..] => {
-            "unique indexes are not supported: only a PRIMARY KEY is unique".into()
-        }
         ["CREATE", what, ..] => format!("CREATE {what} is not supported; {STATEMENTS}"),
         ["DROP", what, ..] => {
             format!("DROP {what} is not supported; use DROP STREAM, TABLE, VIEW or SCHEMA")
@@ -420,11 +454,6 @@ fn refusal(words: &[&str]) -> SqlError {
             "only streams and tables can be brought back: UNDROP STREAM name [AS name]".into()
         }
         ["ALTER", ..] => "ALTER applies only to views, roles and the owners of objects".into(),
-        ["TRUNCATE" | "MERGE", ..] => {
-            format!(
-                "{first} is not supported: use DELETE, UPDATE or INSERT … ON CONFLICT on a table"
-            )
-        }
         ["COPY", ..] => {
             "COPY is not supported here, except TO 'url': use INSERT, read_csv, the ingest command \
              or the append call"

@@ -2,7 +2,7 @@
 //!
 //! A *written name* is `name` or `schema.name`. `alluvium-query` turns it into a catalog name.
 
-use alluvium_core::meta::{PUBLIC, check_name, check_table_name};
+use alluvium_core::meta::{PUBLIC, check_name, check_relation_name, check_table_name};
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
@@ -39,7 +39,7 @@ pub(super) fn name_parts(parser: &mut Parser) -> Result<Vec<String>, SqlError> {
 pub(super) fn stream_name(parser: &mut Parser) -> Result<String, SqlError> {
     let written = written_name(&name_parts(parser)?)?;
     let checked = match written.split_once('.') {
-        Some((PUBLIC, name)) => check_name(name),
+        Some((PUBLIC, name)) => check_relation_name(name),
         Some(_) | None => check_table_name(&written),
     };
     checked.map_err(|error| SqlError::invalid(error.to_string()))?;
@@ -51,4 +51,27 @@ pub(super) fn simple_name(parser: &mut Parser) -> Result<String, SqlError> {
     let name = identifier(parser)?;
     check_name(&name).map_err(|error| SqlError::invalid(error.to_string()))?;
     Ok(name)
+}
+
+/// Parses the name of a stream, view or sequence within its schema.
+pub(super) fn relation_name(parser: &mut Parser) -> Result<String, SqlError> {
+    let name = identifier(parser)?;
+    check_relation_name(&name).map_err(|error| SqlError::invalid(error.to_string()))?;
+    Ok(name)
+}
+
+/// Parses `table.column`, and returns the written name of the table with the column.
+pub(super) fn column_name(parser: &mut Parser) -> Result<(String, String), SqlError> {
+    match name_parts(parser)?.as_slice() {
+        [table @ .., column] if !table.is_empty() => Ok((written_name(table)?, column.clone())),
+        _ => Err(SqlError::syntax("name the column with its table, as in orders.id")),
+    }
+}
+
+/// Returns the written name in a text such as `'shop."Orders"'`, as a cast to `regclass` reads it.
+pub fn name_in_text(text: &str) -> Result<String, SqlError> {
+    let parts = text.split('.').map(str::trim).map(|part| {
+        if part.starts_with('"') { part.trim_matches('"').to_owned() } else { part.to_lowercase() }
+    });
+    written_name(&Vec::from_iter(parts))
 }

@@ -161,7 +161,7 @@ fn literal(column_type: &ColumnType, text: Option<&str>) -> Result<String, SqlEr
         return Ok(format!("CAST(NULL AS {column_type})"));
     };
     let text = match column_type {
-        ColumnType::Text | ColumnType::Json => return Ok(quoted(text)),
+        ColumnType::Text | ColumnType::Json | ColumnType::Jsonb => return Ok(quoted(text)),
         // DataFusion's cast would return the bytes of the text instead of decoding the hex digits.
         ColumnType::Bytes => return bytes(text),
         ColumnType::List(item) => return list(item, text),

@@ -1,53 +1,40 @@
 //! Removes subqueries that cannot return rows because they join an empty `pg_catalog` table.
 //!
-//! This works on the syntax tree, because DataFusion cannot plan much of what such queries contain
-//! (array subqueries, correlated subqueries), even over empty tables. An emptied `SELECT` keeps its
-//! columns, each replaced by null.
-//!
-//! PostgreSQL also supports correlated scalar subqueries without an aggregate, and DataFusion does
-//! not. In a `pg_catalog` query, such a subquery has at most one row, so it is wrapped in `max`.
+//! Such queries name many columns and functions of features that do not exist here, so this works
+//! on the syntax tree. An emptied `SELECT` keeps its columns, each replaced by null.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
-use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, FunctionArguments, GroupByExpr, Ident, Join, JoinOperator, ObjectName,
-    Query, Select, SelectItem, SetExpr, Statement, TableFactor, TableWithJoins, Value, VisitorMut,
+    BinaryOperator, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, GroupByExpr, Ident,
+    Join, JoinOperator, ObjectName, Query, Select, SelectItem, SetExpr, TableFactor,
+    TableWithJoins, Value, VisitorMut,
 };
 
-use super::pg_calls::{arguments, call};
+use super::pg_calls::arguments;
 use crate::names::PG_CATALOG;
 use crate::pg_tables;
 use crate::walk::Edit;
 
-/// Simplifies a statement. One that references no `pg_catalog` table is returned unchanged.
-pub(super) fn simplify(mut statement: Parsed) -> Parsed {
-    if let Parsed::Statement(inner) = &mut statement {
-        simplify_one(inner);
-    }
-    statement
+/// Simplifies a query of the catalog.
+pub(super) fn simplify(query: &mut Query) {
+    let _: ControlFlow<()> = query.edit(&mut RemoveEmpty);
 }
 
-fn simplify_one(statement: &mut Statement) {
-    let mut names = FindPgCatalog { found: false };
-    let _: ControlFlow<()> = statement.edit(&mut names);
-    if names.found {
-        let _: ControlFlow<()> = statement.edit(&mut RemoveEmpty);
-    }
+/// Returns true if a query references a `pg_catalog` table.
+pub(super) fn reads_catalog(query: &mut Query) -> bool {
+    query.edit(&mut FindPgCatalog).is_break()
 }
 
 /// A visitor that detects references to `pg_catalog` tables.
-struct FindPgCatalog {
-    found: bool,
-}
+struct FindPgCatalog;
 
 impl VisitorMut for FindPgCatalog {
     type Break = ();
 
     fn pre_visit_relation(&mut self, relation: &mut ObjectName) -> ControlFlow<()> {
         if table_of(relation).is_some_and(|name| pg_tables::is_table(&name)) {
-            self.found = true;
             return ControlFlow::Break(());
         }
         ControlFlow::Continue(())
@@ -147,7 +134,7 @@ fn is_never_true(mut condition: &Expr) -> bool {
 /// Returns true for the catalog columns with options and privileges that psql expands.
 fn is_always_null(expr: &Expr) -> bool {
     matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
-        && ["reloptions", "attacl", "attfdwoptions"].contains(&name_of(expr, 0).as_str())
+        && ["attacl", "attfdwoptions"].contains(&name_of(expr, 0).as_str())
 }
 
 /// Returns true if the `SELECT` returns one row even for empty input.
@@ -211,6 +198,8 @@ fn is_empty_table(table: &TableFactor, empty_names: &[String]) -> bool {
     match table {
         TableFactor::Table { name, args: None, .. } => table_of(name)
             .is_some_and(|name| pg_tables::is_empty(&name) || empty_names.contains(&name)),
+        TableFactor::Table { args: Some(call), .. } => matches!(&call.args[..],
+            [FunctionArg::Unnamed(FunctionArgExpr::Expr(list))] if is_always_null(list)),
         TableFactor::Derived { subquery, .. } => is_emptied(subquery),
         TableFactor::UNNEST { array_exprs, .. } => array_exprs.iter().all(is_always_null),
         TableFactor::NestedJoin { table_with_joins, .. } => {
@@ -278,10 +267,6 @@ fn unnamed(index: usize) -> String {
 fn value_of(expr: &mut Expr) -> Option<Expr> {
     match expr {
         Expr::Subquery(query) if is_emptied(query) => Some(null()),
-        Expr::Subquery(query) => {
-            greatest(query);
-            None
-        }
         Expr::Exists { subquery, negated } if is_emptied(subquery) => {
             Some(Expr::Value(Value::Boolean(*negated).into()))
         }
@@ -292,48 +277,15 @@ fn value_of(expr: &mut Expr) -> Option<Expr> {
             let FunctionArguments::Subquery(query) = &mut function.args else {
                 return None;
             };
-            if is_emptied(query) {
-                return Some(null());
-            }
-            aggregate(query, "array_agg");
-            Some(Expr::Subquery(query.clone()))
+            is_emptied(query).then(null)
         }
         // An emptied `ARRAY(…)` is an untyped null, which the list functions do not accept.
-        Expr::BinaryOp { left, op: BinaryOperator::StringConcat, right }
-            if is_always_null(left) && **right == null() =>
-        {
-            Some(Expr::clone(left))
-        }
         Expr::Function(_) => {
             let is_empty = **arguments(expr, "array_to_string")?.first()? == null();
             is_empty.then(|| Expr::value(Value::SingleQuotedString(String::new())))
         }
         _ => None,
     }
-}
-
-/// Wraps the output of a subquery with at most one row in `max`.
-fn greatest(query: &mut Query) {
-    if let SetExpr::Select(select) = query.body.as_ref()
-        && !select.from.is_empty()
-        && !is_one_group(select)
-    {
-        aggregate(query, "max");
-    }
-}
-
-fn aggregate(query: &mut Query, name: &str) {
-    let SetExpr::Select(select) = query.body.as_mut() else {
-        return;
-    };
-    let [SelectItem::UnnamedExpr(expr) | SelectItem::ExprWithAlias { expr, .. }] =
-        select.projection.as_mut_slice()
-    else {
-        return;
-    };
-    *expr = call(name, expr.clone());
-    query.order_by = None;
-    query.limit_clause = None;
 }
 
 fn null() -> Expr {

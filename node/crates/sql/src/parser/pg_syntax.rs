@@ -6,9 +6,8 @@
 //! | `OPERATOR(pg_catalog.~)` | `~` |
 //! | `COLLATE …` | removed, since there is only one collation |
 //! | `current_schema` | `current_schema()` |
-//! | `'x'::regclass` | the OID of table `x` |
-//! | `'x'::regtype` | the OID of type `x` |
-//! | `::name`, `::"char"`, `::regclass`, … | `::TEXT` |
+//! | `EXISTS (SELECT FROM` | `EXISTS (SELECT 1 FROM` |
+//! | `::name`, `::"char"`, `::regproc`, … | `::TEXT` |
 //! | `'pg_catalog.f'::regproc` | `'f'` |
 //! | `pg_get_keywords()` | the table of that name |
 //! | Grafana's `IN (SELECT …)` that splits `search_path` | `IN (current_schema())` |
@@ -17,17 +16,15 @@
 //!
 //! The rewrite works on tokens, so that source locations are preserved.
 
-use alluvium_formats::postgres::types;
 use alluvium_formats::sql::dialect::Sql;
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer, Word};
 
 use crate::names::PG_CATALOG;
-use crate::pg_tables;
-use crate::pg_tables::{PG_CLASS, PG_REWRITE};
 
 /// Rewrites a token list, which must not include whitespace.
 pub fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let tokens = fill_select_lists(tokens);
     let mut plain = Vec::with_capacity(tokens.len());
     // For each open parenthesis, true if it belongs to a `CAST`.
     let mut casts = Vec::new();
@@ -45,6 +42,22 @@ pub fn rewrite(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
         at += step(&tokens[at..], casts.last() == Some(&true), &mut plain);
     }
     plain
+}
+
+/// Gives each `EXISTS (SELECT FROM` a column. This rewrite also applies to writes.
+pub(super) fn fill_select_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {
+    let mut filled: Vec<TokenWithSpan> = Vec::with_capacity(tokens.len());
+    for token in tokens {
+        if let [.., exists, _, select] = &filled[..]
+            && is_word(&token.token, "from")
+            && is_word(&select.token, "select")
+            && is_word(&exists.token, "exists")
+        {
+            filled.extend(spelled("1", select.span));
+        }
+        filled.push(token);
+    }
+    filled
 }
 
 /// Rewrites the construct at the start of `rest` and returns the number of tokens consumed.
@@ -144,16 +157,6 @@ fn cast(rest: &[TokenWithSpan], plain: &mut Vec<TokenWithSpan>, start: usize) ->
         plain.push(rest[0].clone());
         return 1;
     };
-    if let Some(number) = number_of(&name.token, plain) {
-        plain.pop();
-        plain.extend(spelled(&number, name.span));
-        // A `CAST(` still needs its `AS type`.
-        if rest[0].token != Token::DoubleColon {
-            plain.push(rest[0].clone());
-            plain.push(TokenWithSpan::new(keyword("INTEGER", Keyword::INTEGER), name.span));
-        }
-        return index + 1;
-    }
     if is_word(&name.token, "regproc")
         && let Some(Token::SingleQuotedString(function)) = plain.last_mut().map(|it| &mut it.token)
     {
@@ -165,48 +168,13 @@ fn cast(rest: &[TokenWithSpan], plain: &mut Vec<TokenWithSpan>, start: usize) ->
     index + 1
 }
 
-/// Returns SQL for the OID of a table or type that the preceding string literal names.
-fn number_of(name: &Token, plain: &[TokenWithSpan]) -> Option<String> {
-    let Token::SingleQuotedString(text) = &plain.last()?.token else {
-        return None;
-    };
-    if is_word(name, "regtype") {
-        let number = types::by_name(text);
-        return Some(number.map_or("CAST(NULL AS INTEGER)".into(), |oid| oid.to_string()));
-    }
-    if !is_word(name, "regclass") {
-        return None;
-    }
-    if let Ok(number) = text.parse::<i32>() {
-        return Some(number.to_string());
-    }
-    let mut parts = text.rsplit('.').map(|part| part.trim().trim_matches('"').replace('\'', "''"));
-    let table = parts.next().unwrap_or_default();
-    // The OIDs of `pg_catalog` tables appear in join conditions, which allow no subquery, and
-    // `pg_class` does not list these tables anyway.
-    if pg_tables::is_table(&table) {
-        return Some(if table == "pg_rewrite" { PG_REWRITE } else { PG_CLASS }.to_string());
-    }
-    let class = "SELECT max(c.oid) FROM pg_catalog.pg_class c";
-    Some(match parts.next() {
-        None => format!("({class} WHERE relname = '{table}' AND pg_table_is_visible(c.oid))"),
-        Some(schema) => format!(
-            "({class} JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace \
-             WHERE relname = '{table}' AND nspname = '{schema}')"
-        ),
-    })
-}
-
 /// Returns the standard equivalent of a PostgreSQL-specific type.
 fn plain_type(token: &Token) -> Option<Token> {
-    const TEXTS: [&str; 11] = [
+    const TEXTS: [&str; 8] = [
         "name",
         "char",
-        "regclass",
-        "regtype",
         "regproc",
         "regprocedure",
-        "regnamespace",
         "regoper",
         "cstring",
         "yes_or_no",

@@ -14,6 +14,7 @@
 use std::time::Duration;
 
 use alluvium_core::meta::{Locality, check_locality, check_producer_name};
+use alluvium_core::schema::partitioning::Partitioner;
 use alluvium_core::schema::topic::TopicFormat;
 use alluvium_core::schema::{Column, ColumnType, InputPolicy, StreamSchema, TableOptions};
 use alluvium_core::stream::{PARTITIONS_MAX, StreamDefinition, Survive};
@@ -23,7 +24,7 @@ use alluvium_formats::{suggest, topic_settings};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::columns::column_list;
+use super::columns::{Elements, column_list};
 use super::input_options::{INPUT_OPTIONS, input_policy, whole};
 use super::name::{name_parts, stream_name, written_name};
 use super::words::{end, identifier, is_word, names, words};
@@ -37,7 +38,7 @@ const REPLICAS_MAX: u32 = 9;
 /// The default replication factor: the smallest that survives the loss of a node.
 const REPLICAS_DEFAULT: u32 = 3;
 
-const OPTIONS: [&str; 10] = [
+const OPTIONS: [&str; 12] = [
     "event_time",
     "partitions",
     "retention",
@@ -48,6 +49,8 @@ const OPTIONS: [&str; 10] = [
     "topic",
     "topic_format",
     "topic_settings",
+    "partitioner",
+    "everywhere",
 ];
 
 /// The parts of `CREATE STREAM` apart from the columns.
@@ -120,9 +123,9 @@ pub(crate) fn parse_create(
     let if_not_exists = words(&mut parser, &["IF", "NOT", "EXISTS"]);
     let name = stream_name(&mut parser)?;
     if query.is_empty() {
-        let (columns, key) = column_list(&mut parser)?;
+        let Elements { columns, key, declarations } = column_list(&mut parser)?;
         let mut clauses = StreamClauses::parse(name, &mut parser)?;
-        if !key.is_empty() {
+        if let Some(key) = key {
             if tag != CommandTag::Create("TABLE") || !clauses.partition_by.is_empty() {
                 return Err(SqlError::invalid(
                     "PRIMARY KEY needs CREATE TABLE, and takes the place of PARTITION BY",
@@ -130,7 +133,11 @@ pub(crate) fn parse_create(
             }
             clauses.partition_by = key;
         }
-        let definition = clauses.definition(columns)?;
+        let mut definition = clauses.definition(columns)?;
+        *definition.schema.declarations_mut() = declarations;
+        if tag != CommandTag::Create("TABLE") {
+            definition.schema.forget_spellings();
+        }
         return Ok(Statement::CreateStream {
             definition: Box::new(definition),
             if_not_exists,
@@ -193,8 +200,28 @@ impl StreamClauses {
         Ok(StreamClauses { name, partition_by, options })
     }
 
+    /// Applies the options `primary_key` and `partition_by`, which stand for the clauses in a dump.
+    fn take_key_options(&mut self, columns: &mut [Column]) -> Result<(), SqlError> {
+        let keys =
+            self.options.extract_if(.., |(key, _)| key == "primary_key" || key == "partition_by");
+        for (key, value) in keys {
+            let names = crate::settings::names(&value).filter(|_| self.partition_by.is_empty());
+            self.partition_by = names.ok_or_else(|| {
+                SqlError::invalid(format!(
+                    "{key} takes a list of columns, and must be the only key"
+                ))
+            })?;
+            for column in columns.iter_mut() {
+                column.options.is_key =
+                    key == "primary_key" && self.partition_by.contains(&column.name);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the definition of the stream with these columns.
-    pub fn definition(self, columns: Vec<Column>) -> Result<StreamDefinition, SqlError> {
+    pub fn definition(mut self, mut columns: Vec<Column>) -> Result<StreamDefinition, SqlError> {
+        self.take_key_options(&mut columns)?;
         let input = input_policy(&InputPolicy::default(), &self.options)?;
         let is_table = columns.iter().any(|column| column.options.is_key);
         let create = if is_table { StreamSchema::of_table } else { StreamSchema::new };
@@ -234,31 +261,15 @@ impl StreamClauses {
 /// Parses `CREATE TABLE …`, which creates a stream unless it has a primary key.
 pub(crate) fn parse_create_table(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
     let head = &tokens[..head_length(&tokens)];
-    // These words are reserved in PostgreSQL, so none of them is the name of a column.
-    let first_of = |reserved: &[&'static str]| {
-        let has = |word: &&str| head.iter().any(|token| is_word(&token.token, word));
-        reserved.iter().copied().find(has)
-    };
     let copies_columns = head.windows(2).any(|pair| {
         matches!(pair[0].token, Token::LParen | Token::Comma) && is_word(&pair[1].token, "LIKE")
     });
-    let reason = if copies_columns {
-        "CREATE TABLE … LIKE is not supported: write AS SELECT * FROM name WITH NO DATA".to_owned()
-    } else if let Some(word) = first_of(&["UNIQUE", "REFERENCES", "CHECK"]) {
-        format!("{word} is not supported: the only constraints are NOT NULL and PRIMARY KEY")
-    } else {
-        return parse_create(tokens, CommandTag::Create("TABLE"));
-    };
-    Err(SqlError::unsupported(reason))
-}
-
-/// Parses `SHOW CREATE STREAM name`.
-pub(crate) fn parse_show_create(tokens: Vec<TokenWithSpan>) -> Result<Statement, SqlError> {
-    let mut parser = after_two_words(tokens);
-    parser.next_token();
-    let name = stream_name(&mut parser)?;
-    end(&mut parser, "the end of the statement")?;
-    Ok(Statement::ShowCreate { name })
+    if copies_columns {
+        return Err(SqlError::unsupported(
+            "CREATE TABLE … LIKE is not supported: write AS SELECT * FROM name WITH NO DATA",
+        ));
+    }
+    parse_create(tokens, CommandTag::Create("TABLE"))
 }
 
 /// Parses `UNDROP STREAM name [AS new_name]`.
@@ -391,6 +402,7 @@ pub fn set_option(
             definition.event_time = Some(index);
         }
         "partitions" => definition.partitions = whole(key, value, PARTITIONS_MAX)?,
+        "partitioner" | "everywhere" => set_partitioning(definition, key, value)?,
         "replicas" => definition.replicas = whole(key, value, REPLICAS_MAX)?,
         "retention" if definition.schema.is_table() => {
             return Err(SqlError::invalid(
@@ -428,6 +440,25 @@ pub fn set_option(
         }
     }
     Ok(())
+}
+
+fn set_partitioning(
+    definition: &mut StreamDefinition,
+    key: &str,
+    value: &str,
+) -> Result<(), SqlError> {
+    let partitioning = definition.schema.partitioning_mut();
+    match (key, value.to_ascii_lowercase().as_str()) {
+        ("partitioner", "xxh64") => partitioning.partitioner = Partitioner::Xxh64,
+        ("partitioner", "murmur2") => partitioning.partitioner = Partitioner::Murmur2,
+        ("partitioner", _) => {
+            return Err(SqlError::invalid("partitioner must be 'xxh64' or 'murmur2'"));
+        }
+        (_, "true") => partitioning.is_everywhere = true,
+        (_, "false") => partitioning.is_everywhere = false,
+        _ => return Err(SqlError::invalid("everywhere must be true or false")),
+    }
+    definition.check_partitioning().map_err(SqlError::invalid)
 }
 
 fn set_topic(schema: &mut StreamSchema, key: &str, value: &str) -> Result<(), SqlError> {

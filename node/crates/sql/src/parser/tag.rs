@@ -15,6 +15,10 @@ pub enum CommandTag {
     Update(u64),
     /// `DELETE`, with the number of rows removed.
     Delete(u64),
+    /// `MERGE`, with the number of rows inserted, changed or removed.
+    Merge(u64),
+    /// `TRUNCATE`
+    Truncate,
     /// `COPY` to a file, with the number of rows written.
     Copy(u64),
     /// `CREATE`, with the keywords for the kind of object.
@@ -39,6 +43,8 @@ pub enum CommandTag {
     ExplainView,
     /// `SUBSCRIBE`
     Subscribe,
+    /// `COMMENT ON`
+    Comment,
     /// `GRANT`
     Grant,
     /// `REVOKE`
@@ -68,12 +74,13 @@ pub enum CommandTag {
 }
 
 impl CommandTag {
-    /// Returns the number of rows that an `INSERT`, `UPDATE` or `DELETE` has changed.
+    /// Returns the number of rows that a write has changed.
     pub fn changed_rows(self) -> Option<u64> {
         match self {
-            CommandTag::Insert(rows) | CommandTag::Update(rows) | CommandTag::Delete(rows) => {
-                Some(rows)
-            }
+            CommandTag::Insert(rows)
+            | CommandTag::Update(rows)
+            | CommandTag::Delete(rows)
+            | CommandTag::Merge(rows) => Some(rows),
             _ => None,
         }
     }
@@ -87,6 +94,8 @@ impl fmt::Display for CommandTag {
             CommandTag::Insert(rows) => write!(f, "INSERT 0 {rows}"),
             CommandTag::Update(rows) => write!(f, "UPDATE {rows}"),
             CommandTag::Delete(rows) => write!(f, "DELETE {rows}"),
+            CommandTag::Merge(rows) => write!(f, "MERGE {rows}"),
+            CommandTag::Truncate => write!(f, "TRUNCATE TABLE"),
             CommandTag::Copy(rows) => write!(f, "COPY {rows}"),
             CommandTag::Create(object) => write!(f, "CREATE {object}"),
             CommandTag::Alter(object) => write!(f, "ALTER {object}"),
@@ -99,6 +108,7 @@ impl fmt::Display for CommandTag {
             CommandTag::Explain => write!(f, "EXPLAIN"),
             CommandTag::ExplainView => write!(f, "EXPLAIN VIEW"),
             CommandTag::Subscribe => write!(f, "SUBSCRIBE"),
+            CommandTag::Comment => write!(f, "COMMENT"),
             CommandTag::Grant => write!(f, "GRANT"),
             CommandTag::Revoke => write!(f, "REVOKE"),
             CommandTag::AuditView => write!(f, "AUDIT VIEW"),

@@ -6,7 +6,7 @@
 //!            final_after = '5 minutes', idle_after = '1 minute' | 'forever',
 //!            history = '1 hour', on_error = 'quarantine' | 'park', accept_history_loss = true,
 //!            time_zone = 'Europe/Berlin', dialect = 'postgres' | 'original')]
-//!     AS SELECT … [EMIT FINAL [AFTER '5 minutes']] [WITH DATA]
+//!     AS SELECT … [EMIT FINAL [AFTER '5 minutes']] [WITH [NO] DATA]
 //! CREATE [OR REPLACE] VIEW [IF NOT EXISTS] name [(column, …)]
 //!     [WITH (time_zone = …, dialect = …, accept_history_loss = true)] AS SELECT …
 //! SHOW VIEWS
@@ -25,7 +25,6 @@ use alluvium_formats::zone::Zone;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 
-use super::catalog::without_data;
 use super::name::stream_name;
 use super::stream::{pairs, parse_length, set_once};
 use super::words::{end, is_word, names, words};
@@ -161,7 +160,7 @@ fn view_words(parser: &mut Parser) -> Result<bool, SqlError> {
 }
 
 fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStatement, SqlError> {
-    let with_data = take_with_data(&mut tokens)?;
+    let with_data = take_with_data(&mut tokens);
     let clause = take_emit(&mut tokens)?;
     let mut parser = Parser::new(&Sql).with_tokens_with_locations(tokens);
     parser.next_token(); // CREATE
@@ -228,20 +227,15 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
     })
 }
 
-/// Removes a trailing `WITH DATA` and returns its location.
-fn take_with_data(tokens: &mut Vec<TokenWithSpan>) -> Result<Option<Location>, SqlError> {
+/// Removes a trailing `WITH [NO] DATA` and returns its location. The view is filled in either case.
+fn take_with_data(tokens: &mut Vec<TokenWithSpan>) -> Option<Location> {
     let ends_with = |clause: &[&str]| {
         let last = tokens.iter().rev().zip(clause.iter().rev());
         last.filter(|(token, word)| is_word(&token.token, word)).count() == clause.len()
     };
-    if ends_with(&["WITH", "NO", "DATA"]) {
-        return Err(without_data());
-    }
-    if !ends_with(&["WITH", "DATA"]) {
-        return Ok(None);
-    }
-    tokens.pop();
-    Ok(tokens.pop().map(|with| with.span.start))
+    let clauses: [&[&str]; 2] = [&["WITH", "NO", "DATA"], &["WITH", "DATA"]];
+    let start = tokens.len() - clauses.into_iter().find(|clause| ends_with(clause))?.len();
+    tokens.split_off(start).first().map(|with| with.span.start)
 }
 
 /// The location of an `EMIT FINAL` clause, and its duration if it has one.
@@ -384,28 +378,62 @@ fn options(given: Vec<(String, String)>) -> Result<ViewOptions, SqlError> {
     if replicas.is_some() && shards.is_none() {
         return Err(SqlError::invalid("replicas applies only to a view with shards"));
     }
-    options.sharding = shards.map(|shards| Sharding { shards, replicas: replicas.unwrap_or(2) });
+    options.sharding = shards.map(|shards| Sharding {
+        shards,
+        replicas: replicas.unwrap_or(Sharding::DEFAULT_REPLICAS),
+    });
     options.dataflow |= shards.is_some();
     Ok(options)
 }
 
-/// Parses `SET (history = '…')` or `RESET (history)` of `ALTER MATERIALIZED VIEW`.
-pub(super) fn altered_history(parser: &mut Parser) -> Result<Option<Duration>, SqlError> {
+/// The options that `ALTER MATERIALIZED VIEW` changes.
+pub(super) enum AlteredOptions {
+    History(Option<Duration>),
+    Shards(ShardChange),
+}
+
+/// The options of `SET (shards = …, replicas = …)`. One that is left out stays as it is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShardChange {
+    /// The number of shards.
+    pub shards: Option<u32>,
+    /// The number of nodes that maintain each.
+    pub replicas: Option<u32>,
+}
+
+/// Parses `SET (…)` or `RESET (history)` of `ALTER MATERIALIZED VIEW`.
+pub(super) fn altered_options(parser: &mut Parser) -> Result<AlteredOptions, SqlError> {
+    let unsupported = || {
+        SqlError::unsupported(
+            "ALTER VIEW supports RENAME TO, SET SCHEMA, OWNER TO, SET (history = …), RESET \
+             (history) and SET (shards = …, replicas = …); change anything else with CREATE OR \
+             REPLACE",
+        )
+    };
     if words(parser, &["RESET"]) {
-        if names(parser)? == ["history"] {
-            return Ok(None);
-        }
-    } else if words(parser, &["SET"])
-        && parser.peek_token_ref().token == Token::LParen
-        && let [(key, value)] = pairs(parser)?.as_slice()
-        && key == "history"
-    {
-        return history(value).map(Some);
+        return (names(parser)? == ["history"])
+            .then_some(AlteredOptions::History(None))
+            .ok_or_else(unsupported);
     }
-    Err(SqlError::unsupported(
-        "ALTER VIEW supports RENAME TO, SET SCHEMA, OWNER TO, SET (history = …) and RESET \
-         (history); change anything else with CREATE OR REPLACE",
-    ))
+    if !words(parser, &["SET"]) || parser.peek_token_ref().token != Token::LParen {
+        return Err(unsupported());
+    }
+    let given = pairs(parser)?;
+    let mut change = ShardChange::default();
+    for (key, value) in &given {
+        let option = match key.as_str() {
+            "history" if given.len() == 1 => {
+                return Ok(AlteredOptions::History(Some(history(value)?)));
+            }
+            "shards" => &mut change.shards,
+            "replicas" => &mut change.replicas,
+            _ => return Err(unsupported()),
+        };
+        if option.replace(count(key, value)?).is_some() {
+            return Err(SqlError::invalid(format!("option \"{key}\" is given twice")));
+        }
+    }
+    Ok(AlteredOptions::Shards(change))
 }
 
 fn history(text: &str) -> Result<Duration, SqlError> {

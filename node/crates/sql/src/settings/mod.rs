@@ -1,5 +1,7 @@
 //! The settings of a client's session that change what a statement means.
 
+mod draws;
+pub mod resources;
 mod table;
 pub mod values;
 
@@ -9,6 +11,7 @@ use std::time::Duration;
 use alluvium_core::meta::access::caller::Caller;
 use datafusion::execution::SessionState;
 
+pub use self::draws::Draws;
 pub use self::table::{ISOLATION_LEVELS, SERVER_VERSION, SETTINGS, Setting, SettingError, names};
 pub use self::values::{ROLE, SessionHandle, SettingChange, SettingValues};
 
@@ -17,6 +20,7 @@ pub const UTC: &str = "UTC";
 
 /// The settings under which a statement is planned.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[allow(clippy::struct_excessive_bools, reason = "the settings are independent")]
 pub struct SessionSettings {
     /// The zone in which `TIMESTAMPTZ` values are converted from and to local times.
     pub time_zone: String,
@@ -32,6 +36,8 @@ pub struct SessionSettings {
     pub lock_timeout: Option<Duration>,
     /// True to run each query on all nodes that have a replica of its streams.
     pub spread: bool,
+    /// False to plan every statement anew.
+    pub caches_plans: bool,
     /// The session that `current_setting` reads and `set_config` changes.
     pub session: SessionHandle,
 }
@@ -56,6 +62,7 @@ impl Default for SessionSettings {
             is_above_read_committed: false,
             lock_timeout: None,
             spread: false,
+            caches_plans: true,
             session: SessionHandle::default(),
         }
     }
@@ -87,6 +94,7 @@ impl SessionSettings {
             "repeatable read" => values.known("application_name") != "postgres_fdw",
             level => level == "serializable",
         };
+        let caches_plans = values.known("alluvium.plan_cache") == "on";
         let lock_timeout = values.timeout("lock_timeout");
         SessionSettings {
             time_zone,
@@ -96,6 +104,7 @@ impl SessionSettings {
             is_above_read_committed,
             lock_timeout,
             spread,
+            caches_plans,
             session,
         }
     }

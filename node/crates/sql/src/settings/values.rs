@@ -5,8 +5,11 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_core::meta::sessions::SessionId;
 use parking_lot::Mutex;
 
+use super::Draws;
+use super::resources::SessionResources;
 use super::table::{self, Setting, SettingError};
 
 /// The maximum number of settings that a session may change, including those that it defines.
@@ -156,24 +159,49 @@ pub struct SettingChange {
 
 /// A statement's access to its session. The default is for protocols that have no sessions.
 ///
-/// All handles are equal, so that sessions share cached plans. A plan that reads or changes a
+/// The handles of all sessions without temporary tables are equal, so that they share cached plans.
+/// A plan that reads or changes a
 /// setting through a handle is never cached, because those functions are not immutable.
 #[derive(Clone, Debug, Default)]
 pub struct SessionHandle {
     values: SettingValues,
     requested: Option<Arc<Mutex<Vec<SettingChange>>>>,
+    /// The state of `currval`, which a session passes on to its next handle.
+    pub draws: Option<Arc<Mutex<Draws>>>,
+    resources: Option<Arc<dyn SessionResources>>,
 }
 
 impl SessionHandle {
     /// Creates a handle through which statements may request changes.
     #[must_use]
     pub fn new(values: SettingValues) -> SessionHandle {
-        SessionHandle { values, requested: Some(Arc::default()) }
+        SessionHandle {
+            values,
+            requested: Some(Arc::default()),
+            draws: Some(Arc::default()),
+            resources: None,
+        }
     }
 
     /// Creates a handle through which statements can only read.
     pub(super) fn read_only(values: SettingValues) -> SessionHandle {
-        SessionHandle { values, requested: None }
+        SessionHandle { values, requested: None, draws: None, resources: None }
+    }
+
+    /// Lets statements take advisory locks and create temporary tables.
+    #[must_use]
+    pub fn with_resources(self, resources: Option<Arc<dyn SessionResources>>) -> SessionHandle {
+        SessionHandle { resources, ..self }
+    }
+
+    /// Returns the session's advisory locks and temporary schema, if its protocol has such.
+    #[must_use]
+    pub fn resources(&self) -> Option<&Arc<dyn SessionResources>> {
+        self.resources.as_ref()
+    }
+
+    fn schema_owner(&self) -> Option<SessionId> {
+        self.resources().filter(|session| session.has_schema()).map(|session| session.id())
     }
 
     /// Returns the values at the start of the statement.
@@ -211,8 +239,8 @@ impl SessionHandle {
 }
 
 impl PartialEq for SessionHandle {
-    fn eq(&self, _: &SessionHandle) -> bool {
-        true
+    fn eq(&self, other: &SessionHandle) -> bool {
+        self.schema_owner() == other.schema_owner()
     }
 }
 

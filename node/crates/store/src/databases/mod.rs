@@ -316,10 +316,14 @@ impl Databases {
 
     /// Like [`Databases::state_rows`], but does not fill the block cache, so that a large scan does
     /// not evict hot blocks.
-    pub(crate) fn state_rows_once(&self, first: &[u8], after: &[u8]) -> Rows<'_> {
-        let mut options = range(first, after);
+    pub(crate) fn state_rows_once(
+        &self,
+        first: &[u8],
+        after: &[u8],
+        mut options: ReadOptions,
+    ) -> Rows<'_> {
         options.fill_cache(false);
-        self.rows(Database::State, self.state.raw_iterator_opt(options))
+        self.state_rows_with(first, after, options)
     }
 
     /// Like [`Databases::state_rows`], but a step fails instead of passing a long run of deleted or

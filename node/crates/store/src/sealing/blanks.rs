@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{GroupId, Offset};
 use alluvium_core::schema::OffsetSet;
-use alluvium_formats::columns::log_schema;
+use alluvium_formats::columns::{log_schema, offsets};
 use alluvium_formats::layout::Layout;
 use arrow::array::{
     ArrayRef, Int64Array, RecordBatch, StructArray, UInt32Array, make_array, new_null_array,
@@ -49,13 +49,9 @@ impl Blanks {
         Ok(Blanks { group: log.group(), deleted, values })
     }
 
-    /// Returns events in the segment schema, which begin at `first`, with the deleted ones blank.
-    pub(super) fn applied(
-        &self,
-        events: &RecordBatch,
-        first: Offset,
-    ) -> Result<RecordBatch, StoreError> {
-        let kept = self.deleted.mask_of_others(first..first.advance(events.num_rows() as u64));
+    /// Returns events in the segment schema, with the deleted ones blank.
+    pub(super) fn applied(&self, events: &RecordBatch) -> Result<RecordBatch, StoreError> {
+        let kept = self.deleted.lacks_each(offsets::of(events).values());
         if !kept.contains(&false) {
             return Ok(events.clone());
         }

@@ -35,18 +35,17 @@ impl PartitionLog {
     /// Fails if the segment cannot be read or written.
     pub fn erase_deleted(self: &Arc<Self>, segment: &Arc<Segment>) -> Result<bool, StoreError> {
         let layout = self.layout();
-        let (blanks, mut next) = (Blanks::of(self, &layout)?, segment.first);
+        let blanks = Blanks::of(self, &layout)?;
         // The owner of the partition uploads a tiered file again.
         if segment.tiered.is_some() || blanks.deleted.count(segment.first..segment.end) == 0 {
             return Ok(true);
         }
         for events in segment.read(&layout)? {
             let events = events?;
-            if blanks.applied(&events, next)? != events {
+            if blanks.applied(&events)? != events {
                 self.rewrite(segment, segment.first, std::slice::from_ref(segment))?;
                 return Ok(false);
             }
-            next = next.advance(events.num_rows() as u64);
         }
         Ok(true)
     }

@@ -10,8 +10,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use alluvium_core::ids::Offset;
+use alluvium_core::schema::topic::TopicOptions;
 use alluvium_formats::layout::Layout;
 use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
+use parquet::bloom_filter::Sbbf;
 use parquet::column::writer::ColumnCloseResult;
 use parquet::file::metadata::ParquetMetaData;
 use rocksdb::WriteBatch;
@@ -35,7 +38,7 @@ const INPUTS_MIN: usize = 4;
 const INPUTS_MAX: usize = 64;
 
 /// Maximum output size. Larger files would save little and make retention coarser.
-const OUTPUT_BYTES_MAX: u64 = 128 << 20;
+pub(super) const OUTPUT_BYTES_MAX: u64 = 128 << 20;
 
 /// A row group of wide events is large enough at this encoded, uncompressed size.
 const ROW_GROUP_BYTES_MIN: i64 = 2 << 20;
@@ -47,11 +50,16 @@ pub(crate) struct Candidate {
     bytes: u64,
 }
 
-impl From<&Arc<Segment>> for Candidate {
-    fn from(segment: &Arc<Segment>) -> Candidate {
-        // No merge has room for a tiered segment.
-        let bytes =
-            if segment.tiered.is_some() { OUTPUT_BYTES_MAX + 1 } else { segment.file_bytes };
+impl Candidate {
+    fn of(segment: &Segment, topic: &TopicOptions) -> Candidate {
+        // A compacted segment stays apart from later ones, whose size decides the next compaction.
+        let is_final = segment.tiered.is_some()
+            || topic.is_compacted() && segment.compaction.end != Offset::ZERO
+            || topic
+                .segment_bytes()
+                .is_some_and(|max| max < segment.file_bytes * INPUTS_MIN as u64);
+        // No merge has room for such a segment.
+        let bytes = if is_final { OUTPUT_BYTES_MAX + 1 } else { segment.file_bytes };
         Candidate { level: segment.level, bytes }
     }
 }
@@ -95,10 +103,14 @@ pub(crate) fn merge_once(
     log: &Arc<PartitionLog>,
     stopping: &AtomicBool,
 ) -> Result<bool, StoreError> {
+    // A merge would replace the inputs of a running compaction.
+    let Some(_rewriting) = log.rewriting.try_lock() else { return Ok(false) };
     let shared = log.shared();
     let view = log.view();
     let segments = log.checkpointed(&view.segments);
-    let candidates: Vec<Candidate> = segments.iter().map(Candidate::from).collect();
+    let stream = log.stream();
+    let topic = stream.definition.schema.topic();
+    let candidates = Vec::from_iter(segments.iter().map(|segment| Candidate::of(segment, topic)));
     let Some(range) = choose(&candidates) else { return Ok(false) };
     let inputs = &segments[range];
     let bytes = inputs.iter().map(|input| input.file_bytes).sum();
@@ -212,7 +224,7 @@ fn write_merged(
         }
     })?;
     shared.reach(SealStep::MergeNamed);
-    Ok(seal::segment(log, id, first, end, level, content))
+    Ok(seal::segment(log, id, first, end, level, content).compacted_like(inputs))
 }
 
 /// True if row groups with these row and byte counts are, on average, large enough to copy as is.
@@ -237,7 +249,7 @@ fn reencode(
     temporary: &Path,
     stopping: &AtomicBool,
 ) -> Result<Content, StoreError> {
-    let mut encoder = Encoder::create(log.group(), temporary, layout.segment(), has_space(log))?;
+    let mut encoder = Encoder::create(log.group(), temporary, layout, has_space(log))?;
     let mut pacer = Pacer::for_maintenance(log.shared());
     for input in inputs {
         for batch in input.read(layout)? {
@@ -268,7 +280,7 @@ fn splice(
     // Columns are copied a few kilobytes at a time, so buffer them to save system calls.
     let file = BufWriter::with_capacity(WRITE_BYTES_MAX, file);
     let schema = file_schema(layout.segment());
-    let properties = properties(&schema).map_err(failed(group, temporary))?;
+    let properties = properties(&schema, layout.filtered()).map_err(failed(group, temporary))?;
     let options = ArrowWriterOptions::new().with_properties(properties);
     let (mut writer, _) = ArrowWriter::try_new_with_options(file, schema, options)
         .and_then(ArrowWriter::into_serialized_writer)
@@ -284,11 +296,13 @@ fn splice(
             for (column, metadata) in row_group.columns().iter().enumerate() {
                 let column_index = footer.column_index().map(|all| all[index][column].clone());
                 let offset_index = footer.offset_index().map(|all| all[index][column].clone());
+                let bloom_filter = Sbbf::read_from_column_chunk(metadata, &file)
+                    .map_err(failed(group, temporary))?;
                 let written = ColumnCloseResult {
                     bytes_written: u64::try_from(metadata.compressed_size()).unwrap_or(0),
                     rows_written: u64::try_from(row_group.num_rows()).unwrap_or(0),
                     metadata: metadata.clone(),
-                    bloom_filter: None,
+                    bloom_filter,
                     column_index,
                     offset_index,
                 };
@@ -299,7 +313,8 @@ fn splice(
         }
     }
     writer.finish().map_err(failed(group, temporary))?;
-    finish_file(writer.inner().get_ref(), temporary, columns)
+    let row_count = inputs.iter().map(|input| input.event_count()).sum();
+    finish_file(writer.inner().get_ref(), temporary, row_count, columns)
 }
 
 fn read_metadata(segment: &Arc<Segment>) -> Result<ParquetMetaData, StoreError> {

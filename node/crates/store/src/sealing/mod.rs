@@ -4,10 +4,13 @@
 //!
 //! - [`seal`] and [`merge`]: the operations that create segments.
 //! - [`threads`] and [`pacing`]: their scheduling.
+//! - [`compact`]: the removal of records whose keys have later ones.
 //! - [`tiering`]: uploads, and the replacement of segments with stubs.
 
 mod blanks;
+mod compact;
 mod erase;
+mod filters;
 pub(crate) mod merge;
 mod pacing;
 mod prefix;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
 use alluvium_core::replica::Checkpoint;
+use alluvium_formats::columns::offsets;
 
 use super::{merge, seal};
 use crate::error::StoreError;
@@ -52,16 +53,13 @@ impl PartitionLog {
         let id = self.shared().take_segment_id();
         let content = seal::write_file(self.shared(), self.group(), id, |temporary| {
             let has_space = merge::has_space(self);
-            let mut encoder =
-                Encoder::create(self.group(), temporary, layout.segment(), has_space)?;
+            let mut encoder = Encoder::create(self.group(), temporary, &layout, has_space)?;
             if let Some(segment) = divided {
-                let mut left = usize::try_from(end.since(first)).unwrap_or(usize::MAX);
                 for events in segment.read(&layout)? {
                     let events = events?;
-                    let count = left.min(events.num_rows());
+                    let count = offsets::count_before(&events, end);
                     encoder.write(&events.slice(0, count))?;
-                    left -= count;
-                    if left == 0 {
+                    if count < events.num_rows() {
                         break;
                     }
                 }

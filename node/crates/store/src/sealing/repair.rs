@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
+use alluvium_formats::columns::offsets;
 
 use super::blanks::Blanks;
 use super::{merge, seal};
@@ -55,7 +56,12 @@ impl PartitionLog {
             source.join(self.shared().options.tier.as_ref());
             Ok(Arc::new(source))
         });
-        self.rewrite(damaged, first, &copies.collect::<Result<Vec<_>, StoreError>>()?).map(drop)
+        let copies = copies.collect::<Result<Vec<_>, StoreError>>()?;
+        // A value must not come back after its tombstone has gone.
+        if !copies.iter().all(|copy| copy.compacted_to().includes(damaged.compaction)) {
+            return Err(self.rows_error("the other replica has yet to compact the events".into()));
+        }
+        self.rewrite(damaged, first, &copies).map(drop)
     }
 
     /// Replaces `old` with its events from `first` on, as `sources` hold them, without the values
@@ -82,7 +88,7 @@ impl PartitionLog {
         let content = seal::write_file(self.shared(), self.group(), id, write)?;
         let segment = seal::segment(self, id, range.start, range.end, level.unwrap_or(0), content);
         segment.condemn();
-        Ok(Arc::new(segment))
+        Ok(Arc::new(segment.compacted_like(sources)))
     }
 
     fn replace_file(&self, damaged: &Segment, copy: &Path) -> Result<(), StoreError> {
@@ -108,24 +114,20 @@ impl PartitionLog {
     ) -> Result<Content, StoreError> {
         let (group, layout) = (self.group(), self.layout());
         let blanks = Blanks::of(self, &layout)?;
-        let mut encoder = Encoder::create(group, path, layout.segment(), merge::has_space(self))?;
+        let mut encoder = Encoder::create(group, path, &layout, merge::has_space(self))?;
         let mut next = first;
         for source in sources {
-            let mut at = source.first;
+            if next == end || !(source.first..source.end).contains(&next) {
+                continue;
+            }
             for batch in source.read(&layout)? {
-                if next == end {
+                let batch = batch?;
+                encoder.write(&blanks.applied(&offsets::within(&batch, next..end))?)?;
+                if offsets::count_before(&batch, end) < batch.num_rows() {
                     break;
                 }
-                let batch = batch?;
-                let after = at.advance(batch.num_rows() as u64);
-                if at <= next && next < after.min(end) {
-                    let rows = |to: Offset, from| usize::try_from(to.since(from)).expect("a batch");
-                    let events = batch.slice(rows(next, at), rows(after.min(end), next));
-                    encoder.write(&blanks.applied(&events, next)?)?;
-                    next = after.min(end);
-                }
-                at = after;
             }
+            next = source.end.min(end);
         }
         if next != end {
             return Err(self.rows_error(format!("the other replica lacks {next}..{end}")));

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use alluvium_core::ids::{GroupId, Index, Offset, SegmentId};
+use alluvium_core::meta::cleanup::CompactionPoint;
 use alluvium_core::replica::Checkpoint;
 use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::time::Time;
@@ -243,9 +244,10 @@ fn write_events(
     if batches.is_empty() {
         return Ok(None);
     }
-    let rows: usize = batches.iter().map(|batch| batch.num_rows()).sum();
-    if rows as u64 != end.since(first) {
-        return Err(log.rows_error(format!("{rows} rows in {first}..{end}")));
+    let covered = tail.iter().map(|it| it.end().min(end).0.saturating_sub(it.first.max(first).0));
+    let covered: u64 = covered.sum();
+    if covered != end.since(first) {
+        return Err(log.rows_error(format!("{covered} offsets in {first}..{end}")));
     }
     let tail_bytes = tail.iter().map(|batch| batch.bytes).sum();
     let tail_rows = tail.iter().map(|batch| batch.rows.num_rows() as u64).sum();
@@ -258,7 +260,7 @@ fn write_events(
     let content = write_file(shared, log.group(), id, |temporary| {
         let store = Arc::clone(shared);
         let has_space = Box::new(move |bytes| store.has_space_to_seal(bytes));
-        let mut encoder = Encoder::create(log.group(), temporary, layout.segment(), has_space)?;
+        let mut encoder = Encoder::create(log.group(), temporary, &layout, has_space)?;
         batches.iter().try_for_each(|batch| pacer.encode(&mut encoder, batch))?;
         encoder.finish()
     })?;
@@ -307,7 +309,7 @@ pub(crate) fn segment(
     content: Content,
 ) -> Segment {
     let shared = log.shared();
-    let Content { file_bytes, checksums, blocks, columns } = content;
+    let Content { row_count, file_bytes, checksums, blocks, columns } = content;
     let path = shared.segment_dir(log.group()).join(file_name(id));
     let appended = times_of(columns.iter().find(|column| column.name == HIDDEN_COLUMNS[2]));
     let created_at = shared.options.clock.now();
@@ -320,6 +322,8 @@ pub(crate) fn segment(
         id,
         first,
         end,
+        gap_count: end.since(first) - row_count,
+        compaction: CompactionPoint::default(),
         file_bytes,
         level,
         created_at,

@@ -112,7 +112,7 @@ impl PartitionLog {
         let id = self.shared().take_segment_id();
         let written = seal::write_file(self.shared(), self.group(), id, |path: &PathBuf| {
             let has_space = merge::has_space(self);
-            let mut encoder = Encoder::create(self.group(), path, layout.segment(), has_space)?;
+            let mut encoder = Encoder::create(self.group(), path, &layout, has_space)?;
             let mut next = range.start;
             while next < range.end {
                 let end = next.advance(BLANK_ROWS).min(range.end);
@@ -202,10 +202,11 @@ impl PartitionLog {
         let written = seal::write_file(self.shared(), self.group(), id, |path: &PathBuf| {
             let mut writer = SegmentFileWriter::create(path, Box::new(|_| true))?;
             writer.write_all(&stub.bytes).map_err(StoreError::io("write", path))?;
-            finish_file(&writer, path, content.columns.to_vec())
+            finish_file(&writer, path, content.event_count(), content.columns.to_vec())
         })?;
         let mut segment =
             seal::segment(self, id, content.first, content.end, content.level, written);
+        segment.compaction = content.compaction;
         segment.tiered = Some(stub.file().clone());
         segment.condemn();
         Ok(Arc::new(segment))

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::GroupId;
 use alluvium_core::schema::HIDDEN_COLUMNS;
-use alluvium_formats::layout::VERSION_KEY;
+use alluvium_formats::layout::{Layout, VERSION_KEY};
 use arrow::array::{Array, ArrayRef, AsArray, Float32Array, Float64Array, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Fields, Float32Type, Float64Type, Schema, SchemaRef};
@@ -42,9 +42,14 @@ const PAGE_ROWS: usize = 20_000;
 /// repeat and stay below it; measurements do not.
 const DECIMAL_DICTIONARY_BYTES: usize = 16 << 10;
 
+/// The share of row groups without a value that their Bloom filters fail to exclude. A filter then
+/// takes about two bytes for each distinct value.
+const FALSE_POSITIVE_RATE: f64 = 0.01;
+
 /// The length, checksums and statistics of a written and synced file.
 #[derive(Debug)]
 pub(crate) struct Content {
+    pub(crate) row_count: u64,
     pub(crate) file_bytes: u64,
     pub(crate) checksums: Checksums,
     pub(crate) columns: Vec<ColumnStatistics>,
@@ -71,16 +76,27 @@ struct RunningStatistics {
 }
 
 impl Encoder {
-    /// Creates a file for batches in the segment schema.
+    /// Creates a file for batches in the segment schema of a layout.
     pub(crate) fn create(
         group: GroupId,
         path: &Path,
+        layout: &Layout,
+        has_space: HasSpace,
+    ) -> Result<Encoder, StoreError> {
+        Encoder::with_schema(group, path, layout.segment(), layout.filtered(), has_space)
+    }
+
+    /// Creates a file for batches in a schema, with Bloom filters of the `filtered` columns.
+    pub(crate) fn with_schema(
+        group: GroupId,
+        path: &Path,
         segment_schema: &SchemaRef,
+        filtered: &[String],
         has_space: HasSpace,
     ) -> Result<Encoder, StoreError> {
         let file = SegmentFileWriter::create(path, has_space)?;
         let schema = file_schema(segment_schema);
-        let properties = properties(&schema).map_err(failed(group, path))?;
+        let properties = properties(&schema, filtered).map_err(failed(group, path))?;
         let options = ArrowWriterOptions::new().with_properties(properties);
         let writer = ArrowWriter::try_new_with_options(file, Arc::clone(&schema), options)
             .map_err(failed(group, path))?;
@@ -101,7 +117,8 @@ impl Encoder {
     pub(crate) fn finish(mut self) -> Result<Content, StoreError> {
         let metadata = self.writer.finish().map_err(failed(self.group, &self.path))?;
         let columns = self.statistics(&metadata)?;
-        finish_file(self.writer.inner(), &self.path, columns)
+        let row_count = metadata.file_metadata().num_rows().unsigned_abs();
+        finish_file(self.writer.inner(), &self.path, row_count, columns)
     }
 
     fn statistics(&self, metadata: &ParquetMetaData) -> Result<Vec<ColumnStatistics>, StoreError> {
@@ -213,7 +230,10 @@ fn to_file(
 /// - Compressed floats cost four times as much as plain ones, and save 40% of the space.
 /// - Zstd saves a quarter of the space compared to LZ4, but makes scans two to three times as
 ///   expensive.
-pub(crate) fn properties(schema: &Schema) -> Result<WriterProperties, ParquetError> {
+pub(crate) fn properties(
+    schema: &Schema,
+    filtered: &[String],
+) -> Result<WriterProperties, ParquetError> {
     let mut builder = WriterProperties::builder()
         .set_created_by(concat!("alluvium ", env!("CARGO_PKG_VERSION")).to_owned())
         .set_compression(Compression::LZ4_RAW)
@@ -226,6 +246,11 @@ pub(crate) fn properties(schema: &Schema) -> Result<WriterProperties, ParquetErr
     }
     for field in schema.fields() {
         builder = column_properties(builder, field);
+    }
+    for path in filtered.iter().map(|name| ColumnPath::from(name.as_str())) {
+        builder = builder
+            .set_column_bloom_filter_fpp(path.clone(), FALSE_POSITIVE_RATE)
+            .set_column_bloom_filter_max_ndv(path, ROW_GROUP_ROWS as u64);
     }
     if let Some(column_idx) = offset_leaf(schema)? {
         let sorted = SortingColumn { column_idx, descending: false, nulls_first: false };
@@ -336,7 +361,8 @@ mod tests {
         let schema = Arc::new(Schema::new(vec![field]));
         let rows = RecordBatch::try_new(Arc::clone(&schema), vec![column]).unwrap();
         let path = dir.path().join("file");
-        let mut encoder = Encoder::create(GroupId(1), &path, &schema, Box::new(|_| true)).unwrap();
+        let mut encoder =
+            Encoder::with_schema(GroupId(1), &path, &schema, &[], Box::new(|_| true)).unwrap();
         let mut at = 0;
         while at < rows.num_rows() {
             let count = (7_777 + at % 3_001).min(rows.num_rows() - at);
@@ -394,7 +420,8 @@ mod tests {
         let grown = path.clone();
         let has_space =
             Box::new(move |bytes| grown.metadata().unwrap().len() + bytes <= CAPACITY_BYTES);
-        let mut encoder = Encoder::create(GroupId(1), &path, rows.schema_ref(), has_space).unwrap();
+        let mut encoder =
+            Encoder::with_schema(GroupId(1), &path, rows.schema_ref(), &[], has_space).unwrap();
         let error = encoder.write(&rows).and_then(|()| encoder.finish()).unwrap_err();
         assert!(error.is_full(), "{error}");
         let bytes = path.metadata().unwrap().len();

@@ -124,6 +124,7 @@ impl Write for SegmentFileWriter {
 pub(crate) fn finish_file(
     writer: &SegmentFileWriter,
     path: &Path,
+    row_count: u64,
     columns: Vec<ColumnStatistics>,
 ) -> Result<Content, StoreError> {
     writer.file.sync_all().map_err(StoreError::io("sync", path))?;
@@ -132,5 +133,5 @@ pub(crate) fn finish_file(
     let (file, blocks) = writer.hasher.clone().finish();
     let checksums =
         Checksums { file, footer: crc32fast::hash(&footer), footer_bytes: footer.len() as u64 };
-    Ok(Content { file_bytes: writer.bytes, checksums, blocks, columns })
+    Ok(Content { row_count, file_bytes: writer.bytes, checksums, blocks, columns })
 }

@@ -462,7 +462,8 @@ mod tests {
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
         let arrays = columns.into_iter().map(|(_, column)| column).collect();
         let rows = RecordBatch::try_new(Arc::clone(&schema), arrays).unwrap();
-        let mut encoder = Encoder::create(GroupId(7), path, &schema, Box::new(|_| true)).unwrap();
+        let mut encoder =
+            Encoder::with_schema(GroupId(7), path, &schema, &[], Box::new(|_| true)).unwrap();
         encoder.write(&rows).unwrap();
         crate::fuzz::segment(path.to_path_buf(), encoder.finish().unwrap())
     }

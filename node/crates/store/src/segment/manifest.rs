@@ -13,6 +13,12 @@
 //! upload u64 | key text | bytes and the three checksum fields of the Parquet file
 //! ```
 //!
+//! Version 3 is that of a segment that has gaps or was compacted. After the statistics, it has:
+//!
+//! ```text
+//! gaps u64 | compaction end u64 | tombstones end u64 | tiered flag | if so, as in version 2
+//! ```
+//!
 //! [`super::statistics`] encodes the column statistics. The group and segment id are in the key,
 //! and determine the file's path.
 
@@ -22,6 +28,7 @@ use std::sync::{Arc, OnceLock};
 
 use alluvium_core::codec::{Malformed, Reader, Writer};
 use alluvium_core::ids::{GroupId, Offset, SegmentId};
+use alluvium_core::meta::cleanup::CompactionPoint;
 use alluvium_core::time::Time;
 
 use super::health::Health;
@@ -31,6 +38,7 @@ use crate::keys::{add_checksum, strip_checksum};
 
 const VERSION: u8 = 1;
 const VERSION_TIERED: u8 = 2;
+const VERSION_SPARSE: u8 = 3;
 
 /// The largest valid end offset, which no partition reaches. Files store offsets as signed
 /// integers.
@@ -41,7 +49,9 @@ const LEVEL_MAX: u32 = 32;
 
 pub(crate) fn encode(segment: &Segment) -> Vec<u8> {
     let mut row = Writer::with_capacity(128 + 64 * segment.columns.len());
-    row.u8(if segment.tiered.is_some() { VERSION_TIERED } else { VERSION });
+    let is_sparse = segment.gap_count != 0 || segment.compaction != CompactionPoint::default();
+    let dense_version = if segment.tiered.is_some() { VERSION_TIERED } else { VERSION };
+    row.u8(if is_sparse { VERSION_SPARSE } else { dense_version });
     row.u64(segment.first.0);
     row.u64(segment.end.0);
     row.u64(segment.file_bytes);
@@ -58,6 +68,11 @@ pub(crate) fn encode(segment: &Segment) -> Vec<u8> {
     row.count(segment.columns.len());
     for column in segment.columns.iter() {
         statistics::encode(column, &mut row);
+    }
+    if is_sparse {
+        row.u64(segment.gap_count);
+        segment.compaction.encode(&mut row);
+        row.flag(segment.tiered.is_some());
     }
     if let Some(file) = &segment.tiered {
         row.u64(file.upload);
@@ -96,7 +111,7 @@ pub(crate) fn decode(
     encoded: &[u8],
 ) -> Result<Segment, Malformed> {
     let mut row = Reader::new(strip_checksum(encoded)?);
-    let version = row.version_up_to(VERSION_TIERED)?;
+    let version = row.version_up_to(VERSION_SPARSE)?;
     let first = Offset(row.u64()?);
     let end = Offset(row.u64()?);
     if end <= first {
@@ -124,13 +139,23 @@ pub(crate) fn decode(
         }
         columns.push(column);
     }
-    let tiered = (version == VERSION_TIERED).then(|| decode_tiered(&mut row)).transpose()?;
+    let (gap_count, compaction, is_tiered) = if version == VERSION_SPARSE {
+        (row.u64()?, CompactionPoint::decode(&mut row)?, row.flag()?)
+    } else {
+        (0, CompactionPoint::default(), version == VERSION_TIERED)
+    };
+    if end.since(first) < gap_count {
+        return Err(Malformed::inconsistent(format!("{id} has more gaps than offsets")));
+    }
+    let tiered = is_tiered.then(|| decode_tiered(&mut row)).transpose()?;
     row.end()?;
     Ok(Segment {
         group,
         id,
         first,
         end,
+        gap_count,
+        compaction,
         file_bytes,
         level,
         created_at,
@@ -193,6 +218,8 @@ mod tests {
 
     fn segment() -> Segment {
         Segment {
+            gap_count: 0,
+            compaction: CompactionPoint::default(),
             group: GroupId(7),
             id: SegmentId(12),
             first: Offset(100),
@@ -226,6 +253,18 @@ mod tests {
             assert_eq!(format!("{:?}", read(&row).unwrap()), format!("{segment:?}"));
             assert!(read(&row[1..]).is_err());
         }
+    }
+
+    /// The fields that version 3 adds. Later releases must read them.
+    #[test]
+    fn gaps_and_compaction_keep_their_stored_form() {
+        let dense = encode(&segment());
+        let added = b"\x01\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\0";
+        let row = add_checksum(&[&[3], &strip_checksum(&dense).unwrap()[1..], added].concat());
+        let sparse = decode(GroupId(1), SegmentId(1), Path::new(""), &row).unwrap();
+        let point = CompactionPoint { end: Offset(9), tombstones_end: Offset(7) };
+        assert_eq!((sparse.gap_count, sparse.compaction), (1, point));
+        assert_eq!(encode(&sparse), row);
     }
 
     /// A stub of version 1 and a row of version 2. Later releases must read them.

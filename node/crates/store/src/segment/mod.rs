@@ -32,6 +32,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use alluvium_core::ids::{GroupId, Offset, SegmentId};
+use alluvium_core::meta::cleanup::CompactionPoint;
 use alluvium_core::partition::retention;
 use alluvium_core::time::Time;
 use alluvium_formats::layout::Layout;
@@ -58,10 +59,14 @@ pub struct Segment {
     pub group: GroupId,
     /// The segment's id, which is never reused on this node.
     pub id: SegmentId,
-    /// Offset of the first event.
+    /// The first offset that the segment covers.
     pub first: Offset,
-    /// The offset after the last event. The file has one row per offset in `[first, end)`.
+    /// The offset after the last one that the segment covers.
     pub end: Offset,
+    /// The number of offsets in `[first, end)` without a row, due to compaction or a mirror.
+    pub gap_count: u64,
+    /// The point to which the events were compacted, or the default if they never were.
+    pub(crate) compaction: CompactionPoint,
     /// Size of the local file, which is a stub if the segment is tiered.
     pub file_bytes: u64,
     /// The number of merges that the events have been through: 0 for a newly sealed segment.
@@ -102,7 +107,21 @@ impl Segment {
     /// Returns the number of events.
     #[must_use]
     pub fn event_count(&self) -> u64 {
-        self.end.since(self.first)
+        self.end.since(self.first) - self.gap_count
+    }
+
+    /// Returns the greatest point that is known to remove none of the events.
+    pub(crate) fn compacted_to(&self) -> CompactionPoint {
+        self.compaction.greatest(CompactionPoint::at(self.first))
+    }
+
+    /// Records the compaction of the segments whose events this one has.
+    pub(crate) fn compacted_like(mut self, sources: &[Arc<Segment>]) -> Segment {
+        if sources.iter().any(|source| source.compaction != CompactionPoint::default()) {
+            let points = sources.iter().map(|source| source.compacted_to());
+            self.compaction = points.reduce(CompactionPoint::least).unwrap_or_default();
+        }
+        self
     }
 
     /// Returns the times by which retention judges the segment. `event_time` is the stored name of

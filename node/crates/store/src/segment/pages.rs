@@ -10,6 +10,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
+use parquet::bloom_filter::Sbbf;
 use parquet::file::metadata::{
     ColumnChunkMetaData, PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader,
 };
@@ -50,6 +51,9 @@ pub(crate) fn check(file: &File, metadata: ParquetMetaData) -> Result<(), String
     for (group_index, group) in metadata.row_groups().iter().enumerate() {
         for (column, chunk) in group.columns().iter().enumerate() {
             let pages = pages(file, chunk).ok_or("its page headers are invalid")?;
+            if chunk.bloom_filter_offset().is_some() && !has_valid_filter(file, chunk) {
+                return Err("its Bloom filter is malformed".into());
+            }
             let Some(index) = metadata.offset_index().map(|all| &all[group_index][column]) else {
                 continue;
             };
@@ -60,6 +64,12 @@ pub(crate) fn check(file: &File, metadata: ParquetMetaData) -> Result<(), String
         }
     }
     Ok(())
+}
+
+fn has_valid_filter(file: &File, chunk: &ColumnChunkMetaData) -> bool {
+    let range = chunk.bloom_filter_offset().zip(chunk.bloom_filter_length());
+    let bytes = range.and_then(|(start, length)| read(file, start, length));
+    bytes.is_some_and(|bytes| Sbbf::from_bytes(&bytes).is_ok_and(|it| it.num_blocks() != 0))
 }
 
 /// Validates the page indexes and loads them into `metadata`.

@@ -27,6 +27,8 @@ pub struct SegmentRows<'a> {
     found: SchemaRef,
     reader: ParquetRecordBatchReader,
     next: Offset,
+    /// The number of rows that have yet to be read.
+    left: u64,
     ended: bool,
 }
 
@@ -48,7 +50,8 @@ pub(crate) fn rows<'a>(
         .map(|metadata| ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata))
         .and_then(|builder| builder.with_batch_size(BATCH_ROWS).build())
         .map_err(|error| segment.corrupt(&error.to_string()))?;
-    Ok(SegmentRows { segment, layout, found, reader, next: segment.first, ended: false })
+    let left = segment.event_count();
+    Ok(SegmentRows { segment, layout, found, reader, next: segment.first, left, ended: false })
 }
 
 impl SegmentRows<'_> {
@@ -59,11 +62,14 @@ impl SegmentRows<'_> {
             return Err(self.segment.corrupt("it has no offsets"));
         };
         for &offset in offsets.as_primitive::<Int64Type>().values() {
-            if u64::try_from(offset) != Ok(self.next.0) {
+            // The remaining rows must fit between this offset and the end.
+            let possible = self.next.0..=self.segment.end.0 - self.left;
+            if self.left == 0 || !possible.contains(&offset.cast_unsigned()) {
                 let reason = format!("found offset {offset}, expected {}", self.next);
                 return Err(self.segment.corrupt(&reason));
             }
-            self.next = self.next.advance(1);
+            self.next = Offset(offset.cast_unsigned() + 1);
+            self.left -= 1;
         }
         Ok(batch)
     }
@@ -79,7 +85,7 @@ impl Iterator for SegmentRows<'_> {
         let item = match self.reader.next() {
             Some(Ok(batch)) => self.checked(&batch),
             Some(Err(error)) => Err(self.segment.corrupt(&error.to_string())),
-            None if self.next == self.segment.end => {
+            None if self.left == 0 => {
                 self.ended = true;
                 return None;
             }

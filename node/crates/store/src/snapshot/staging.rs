@@ -205,7 +205,7 @@ impl Staging {
     /// Syncs a complete file and verifies it against the offer. Deletes the file on a mismatch.
     fn check(&mut self, index: usize, file: &SegmentFileWriter) -> Result<(), StoreError> {
         let part = self.part(index)?;
-        let same = match file_writer::finish_file(file, &part.path, Vec::new()) {
+        let same = match file_writer::finish_file(file, &part.path, 0, Vec::new()) {
             Ok(found) => {
                 let expected = (part.offer.file_bytes, part.segment.checksums);
                 Ok((found.file_bytes, found.checksums) == expected && part.is_well_formed())

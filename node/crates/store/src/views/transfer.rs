@@ -92,7 +92,7 @@ impl ViewStates {
     ) -> Result<bool, StoreError> {
         let first = keys::view_key(keys::VIEW_FAMILIES[0], id);
         let after = keys::after_prefix(&view_row::key(id));
-        let mut rows = self.shared.databases.state_rows_once(&first, &after);
+        let mut rows = self.shared.databases.state_rows_once(&first, &after, self.read_options());
         let damaged = |error: StoreError| error.of_view(id, ROW, &[]);
         match rows.skip_to(&view_row::key(id)).map_err(damaged)? {
             Some((_, row)) if is_folded(id, row)? => {}

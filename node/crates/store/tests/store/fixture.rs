@@ -137,7 +137,8 @@ impl Fixture {
 
     pub fn append(&mut self, count: u64) {
         let mut command = count.to_le_bytes().to_vec();
-        command.resize(64 + 100 * usize::try_from(count).unwrap(), 0xa5);
+        let payload_count = if self.skips { 0 } else { count };
+        command.resize(64 + 100 * usize::try_from(payload_count).unwrap(), 0xa5);
         let request = RequestId(self.next_request);
         self.next_request += 1;
         let before = self.replica.machine().end;

@@ -2,6 +2,7 @@
 //! view state.
 #![forbid(unsafe_code)]
 
+mod compaction;
 mod corruption;
 mod crash;
 mod erasure;

@@ -86,6 +86,7 @@ impl AggregateCall {
             Aggregate::ApproxQuantile { quantile } => self.approx_quantile(*quantile),
             Aggregate::FrequentItems { k } => self.frequent_items(first?, *k),
             Aggregate::Histogram { bounds } => self.histogram(bounds),
+            Aggregate::Collected { .. } => None,
             Aggregate::Model(learner) => {
                 Some(Grouped::states(Trainer::new(*learner, &self.arguments)?, self))
             }

@@ -129,6 +129,14 @@ pub enum Aggregate {
     },
     /// A model that is fitted to the rows, as JSON.
     Model(Learner),
+    /// A function of all values of a group, such as `array_agg`. Only a dataflow maintains it, so
+    /// it has no [`States`]. The sort keys follow the value as arguments.
+    Collected {
+        /// The SQL name.
+        name: &'static str,
+        /// The order of each sort key.
+        orders: Vec<Order>,
+    },
 }
 
 /// A statistic of the least-squares line through the points `(x, y)`.

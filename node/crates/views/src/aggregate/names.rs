@@ -45,7 +45,8 @@ impl Aggregate {
             | Aggregate::ApproxQuantile { .. }
             | Aggregate::FrequentItems { .. }
             | Aggregate::Histogram { .. }
-            | Aggregate::Model(_) => false,
+            | Aggregate::Model(_)
+            | Aggregate::Collected { .. } => false,
         }
     }
 
@@ -79,6 +80,7 @@ impl Aggregate {
             Aggregate::FrequentItems { .. } => arguments.first().map(frequent::output_type),
             Aggregate::Histogram { .. } => Some(Histogram::output_type()),
             Aggregate::Model(_) => Some(DataType::Utf8View),
+            Aggregate::Collected { .. } => None,
         }
     }
 
@@ -113,6 +115,7 @@ impl Aggregate {
             Aggregate::FrequentItems { .. } => "top_k",
             Aggregate::Histogram { .. } => "histogram",
             Aggregate::Model(learner) => learner.name(),
+            Aggregate::Collected { name, .. } => name,
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Totals from which rows can be subtracted again: the state of `count`, `sum`, `avg`, variance,
 //! standard deviation and models in a dataflow.
 
-use arrow::array::{ArrayRef, AsArray, Float64Array};
+use arrow::array::{ArrayRef, AsArray, Decimal256Array, Float64Array};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Decimal128Type, Float64Type, i256};
+use arrow::datatypes::{DataType, Decimal128Type, Decimal256Type, Float64Type, i256};
 use arrow::error::ArrowError;
 
 use super::codec::{Reader, put_f64, put_i128, put_i256, put_varint};
@@ -56,6 +56,7 @@ fn kind_of(call: &AggregateCall) -> Option<Kind> {
         (Aggregate::Sum | Aggregate::Avg | Aggregate::RoundedAvg, Some(argument)) => match argument
         {
             DataType::Decimal128(_, scale) => Some(Kind::Whole(*scale)),
+            DataType::Decimal256(_, scale) if call.sums_intervals() => Some(Kind::Whole(*scale)),
             _ if argument.is_integer() => Some(Kind::Whole(0)),
             _ => argument.is_floating().then_some(Kind::Doubles),
         },
@@ -63,6 +64,19 @@ fn kind_of(call: &AggregateCall) -> Option<Kind> {
         (Aggregate::Deviation { sample }, _) => Some(spread(sample, true)),
         (Aggregate::Model(_), _) => Some(Kind::Model),
         _ => None,
+    }
+}
+
+impl AggregateCall {
+    /// Returns true for the sum of intervals, whose parts the dialect packs into a wide decimal.
+    fn sums_intervals(&self) -> bool {
+        self.aggregate == Aggregate::Sum && matches!(self.arguments[..], [DataType::Decimal256(..)])
+    }
+
+    /// Returns true if a dataflow maintains the call even without its [`States`].
+    #[must_use]
+    pub fn needs_no_states(&self) -> bool {
+        self.aggregate == Aggregate::Count || self.sums_intervals()
     }
 }
 
@@ -115,6 +129,7 @@ impl<'a> Totals<'a> {
             Kind::Doubles | Kind::Spread { .. } => Some(cast(&arguments[0], &DataType::Float64)?),
         };
         let wholes = values.as_ref().and_then(|it| it.as_primitive_opt::<Decimal128Type>());
+        let wides = values.as_ref().and_then(|it| it.as_primitive_opt::<Decimal256Type>());
         let doubles = values.as_ref().and_then(|it| it.as_primitive_opt::<Float64Type>());
         for (row, slot, weight) in rows {
             let cell = &mut self.cells[slot as usize];
@@ -122,11 +137,27 @@ impl<'a> Totals<'a> {
             if let Some(wholes) = wholes {
                 let product = i256::from_i128(wholes.value(row)).wrapping_mul(weight.into());
                 cell.whole = cell.whole.wrapping_add(product);
+            } else if let Some(wides) = wides {
+                cell.whole = cell.whole.wrapping_add(wides.value(row).wrapping_mul(weight.into()));
             } else if let Some(doubles) = doubles {
                 cell.add_double(doubles.value(row), weight, self.kind != Kind::Doubles);
             }
         }
         Ok(())
+    }
+
+    /// Adds each total of `other` to that in its slot. They must not be those of a model.
+    pub fn merge(&mut self, other: &Totals<'_>, slots: &[u32]) {
+        for (added, slot) in other.cells.iter().zip(slots) {
+            let cell = &mut self.cells[*slot as usize];
+            cell.count += added.count;
+            cell.whole = cell.whole.wrapping_add(added.whole);
+            cell.sum.add(&added.sum, 1);
+            cell.squares.add(&added.squares, 1);
+            for (count, added) in cell.specials.iter_mut().zip(added.specials) {
+                *count += added;
+            }
+        }
     }
 
     /// Returns the slot and the label of each class of a model.
@@ -160,6 +191,16 @@ impl<'a> Totals<'a> {
                 }
             }
         }
+    }
+
+    /// Returns the results, if these are sums of intervals.
+    pub fn interval_sums(&self) -> Option<ArrayRef> {
+        if !self.call.sums_intervals() {
+            return None;
+        }
+        let sums = self.cells.iter().map(|cell| (cell.count != 0).then_some(cell.whole));
+        let sums = Decimal256Array::from_iter(sums).with_data_type(self.call.arguments[0].clone());
+        Some(std::sync::Arc::new(sums))
     }
 
     /// Returns states that finish to the results of these totals.

@@ -22,7 +22,7 @@
 //! key: group key | arguments      value: copies
 //! ```
 //!
-//! Every method ends in the [`States`] that folds and queries use, so all three agree.
+//! The methods end in the [`States`] that folds and queries use, so all three agree.
 
 use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
@@ -35,12 +35,14 @@ use arrow::error::ArrowError;
 
 use super::changes::{Changes, take_all};
 use super::codec::{EncodedRows, RowCodec, SortKey};
+use super::collected::Results;
 use super::context::{Context, StepError};
 use super::fingerprint::column_text;
 use super::state::{Copies, ENTRY_OVERHEAD, Space};
 use crate::aggregate::retractable::Totals;
 use crate::aggregate::{Aggregate, AggregateCall, AggregateMode, Order, States};
 use crate::fingerprint::call_text;
+use crate::fold::Evaluate;
 
 /// The memory of the stored values that are aggregated at a time.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -55,6 +57,8 @@ pub struct Call {
     pub(super) method: Method,
     /// Encodes the arguments, for the methods that store them.
     pub(super) values: RowCodec,
+    /// The function of a [collected](super::collected) aggregate.
+    pub(super) collector: Option<Arc<dyn Evaluate>>,
 }
 
 /// The state that a call keeps for each group.
@@ -81,8 +85,8 @@ pub(super) enum Edit {
     Keep,
     /// It takes the rows for which this is true.
     Add(Vec<bool>),
-    /// The rows retract values that it has stored. A folded state becomes empty, and a classifier
-    /// loses their classes.
+    /// The rows retract or replace values that it has stored. A folded state becomes empty, and a
+    /// classifier loses their classes.
     Remove,
 }
 
@@ -161,8 +165,12 @@ impl Call {
 
         // If one value decides the result, encode the arguments so that it sorts first.
         let schema = Arc::new(Schema::new(input.fields()[arguments.clone()].to_vec()));
-        let values = RowCodec::new(&schema, &first.map(|(order, _)| order).unwrap_or_default())?;
-        Ok(Call { call, arguments, filter, method, values })
+        let order = match &call.aggregate {
+            Aggregate::Collected { orders, .. } => by_all(orders, false),
+            _ => first.map(|(order, _)| order).unwrap_or_default(),
+        };
+        let values = RowCodec::new(&schema, &order)?;
+        Ok(Call { call, arguments, filter, method, values, collector: None })
     }
 
     /// See [`super::Graph::description`].
@@ -216,7 +224,7 @@ impl Call {
         if keeps_values { self.arguments.clone() } else { Range::default() }
     }
 
-    /// Applies the changes, and returns the state of each slot.
+    /// Applies the changes, and returns the result of each slot.
     ///
     /// A method that keeps its state in the group's entry consumes it from the front of the slot's
     /// `stored_states`, and appends the updated one to its `new_states`.
@@ -228,7 +236,7 @@ impl Call {
         new_states: &mut [Vec<u8>],
         space: &mut Space<'_>,
         context: &mut Context<'_>,
-    ) -> Result<Box<dyn States>, StepError> {
+    ) -> Result<Results, StepError> {
         let arguments = &grouped.input.rows.columns()[self.arguments.clone()];
         let mut rows = self.counted(grouped.input, arguments);
         let empties = self.method == Method::Folded && matches!(edit, Some(Edit::Remove));
@@ -262,7 +270,10 @@ impl Call {
                 totals.add(arguments, rows)?;
             }
             totals.write(new_states);
-            return Ok(totals.into_states()?);
+            return results_of(totals);
+        }
+        if let Some(collector) = &self.collector {
+            return self.collect(&**collector, &grouped.keys, space, context);
         }
         let mut states = self.call.states().expect("the planner has checked the call");
         states.resize(grouped.keys.len());
@@ -270,7 +281,7 @@ impl Call {
         // First and recomputed: fill the empty states from the values as they are now stored.
         if stores_values {
             self.load(&grouped.keys, states.as_mut(), space, context)?;
-            return Ok(states);
+            return Ok(Results::States(states));
         }
 
         // Folded: restore the states and add the new rows. A fold takes no weights, so a row is
@@ -286,7 +297,71 @@ impl Call {
         for (slot, bytes) in (0..).zip(new_states) {
             states.encode(slot, bytes);
         }
-        Ok(states)
+        Ok(Results::States(states))
+    }
+
+    /// Returns true if the state of some rows is inline, and can be added to that of others.
+    pub(super) fn can_combine(&self) -> bool {
+        match self.method {
+            Method::Totals => {
+                !self.call.distinct && !matches!(self.call.aggregate, Aggregate::Model(_))
+            }
+            Method::Folded => true,
+            Method::First { .. } | Method::Recomputed => false,
+        }
+    }
+
+    /// Appends the state of each slot's changes alone to its `partials`.
+    pub(super) fn combine(
+        &self,
+        grouped: &GroupedRows<'_>,
+        partials: &mut [Vec<u8>],
+        space: &mut Space<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<(), StepError> {
+        let mut empty = vec![&[][..]; partials.len()];
+        if self.method == Method::Folded {
+            return self.apply(grouped, None, &mut empty, partials, space, context).map(drop);
+        }
+
+        // A partial total can be negative, and so has no result of its own.
+        let arguments = &grouped.input.rows.columns()[self.arguments.clone()];
+        let rows = self.counted(grouped.input, arguments).into_iter();
+        let mut totals = Totals::read(&self.call, &mut empty)?;
+        totals.add(
+            arguments,
+            rows.map(|(row, weight)| (row as usize, grouped.slots[row as usize], weight)),
+        )?;
+        totals.write(partials);
+        Ok(())
+    }
+
+    /// Like [`Call::apply`]. It consumes a state from each of `partials`, which are for `slots`.
+    pub(super) fn merge(
+        &self,
+        slots: &[u32],
+        partials: &mut [&[u8]],
+        stored_states: &mut [&[u8]],
+        new_states: &mut [Vec<u8>],
+    ) -> Result<Results, StepError> {
+        if self.method == Method::Totals {
+            let mut totals = Totals::read(&self.call, stored_states)?;
+            totals.merge(&Totals::read(&self.call, partials)?, slots);
+            totals.write(new_states);
+            return results_of(totals);
+        }
+        let mut states = self.call.states().expect("the planner has checked the call");
+        states.resize(new_states.len());
+        for (slot, bytes) in (0..).zip(stored_states).filter(|(_, bytes)| !bytes.is_empty()) {
+            states.merge(slot, bytes)?;
+        }
+        for (slot, bytes) in slots.iter().zip(partials) {
+            states.merge(*slot, bytes)?;
+        }
+        for (slot, bytes) in (0..).zip(new_states) {
+            states.encode(slot, bytes);
+        }
+        Ok(Results::States(states))
     }
 
     /// Returns the rows that the aggregate does not ignore, with their weights.
@@ -414,10 +489,17 @@ impl Call {
     }
 
     /// Returns how often a value that occurs `count` times must be added to a state.
-    fn copies(&self, count: i64) -> usize {
+    pub(super) fn copies(&self, count: i64) -> usize {
         let counts_once = self.call.distinct || self.call.aggregate.is_same_over_distinct();
         if counts_once { 1 } else { count.unsigned_abs() as usize }
     }
+}
+
+fn results_of(totals: Totals<'_>) -> Result<Results, StepError> {
+    Ok(match totals.interval_sums() {
+        Some(sums) => Results::Values(sums),
+        None => Results::States(totals.into_states()?),
+    })
 }
 
 /// Returns true if the state of a fold is bounded and does not depend on the order of its rows.
@@ -436,14 +518,6 @@ fn first_in_order(aggregate: &Aggregate) -> Option<(Vec<SortKey>, Option<usize>)
     let by = |argument: usize, descending: bool| {
         (vec![(argument, SortOptions { descending, nulls_first: false })], Some(argument))
     };
-    let by_all = |orders: &[Order], is_reversed: bool| {
-        let options = |order: &Order| SortOptions {
-            descending: order.descending != is_reversed,
-            nulls_first: order.nulls_first != is_reversed,
-        };
-        // Argument 0 is the value, and the sort keys follow it.
-        (1..).zip(orders.iter().map(options)).collect()
-    };
     Some(match aggregate {
         Aggregate::Min | Aggregate::BoolAnd => by(0, false),
         Aggregate::Max | Aggregate::BoolOr => by(0, true),
@@ -457,4 +531,13 @@ fn first_in_order(aggregate: &Aggregate) -> Option<(Vec<SortKey>, Option<usize>)
         }
         _ => return None,
     })
+}
+
+/// Returns the sort keys of a call. Argument 0 is its value, and they follow that.
+fn by_all(orders: &[Order], is_reversed: bool) -> Vec<SortKey> {
+    let options = |order: &Order| SortOptions {
+        descending: order.descending != is_reversed,
+        nulls_first: order.nulls_first != is_reversed,
+    };
+    (1..).zip(orders.iter().map(options)).collect()
 }

@@ -179,21 +179,53 @@ fn descend(
 }
 
 /// Returns the number of rows that sort before `row`, which may be the prefix of one.
-pub(super) fn position(space: &Space<'_>, row: &[u8]) -> Result<i64, StorageError> {
-    Ok(descend(space, |found, _| found < row)?.0)
+pub(super) fn position(shards: &[Space<'_>], row: &[u8]) -> Result<i64, StorageError> {
+    shards.iter().map(|space| Ok(descend(space, |found, _| found < row)?.0)).sum()
 }
 
 /// Returns the row at a position, counted from zero, and how many of its copies come earlier.
 pub(super) fn row_at(
-    space: &Space<'_>,
+    shards: &[Space<'_>],
     position: i64,
 ) -> Result<Option<(Vec<u8>, i64)>, StorageError> {
-    let (passed, row) = descend(space, |_, up_to| up_to <= position)?;
-    Ok(row.map(|row| (row, position - passed)))
+    if let [space] = shards {
+        let (passed, row) = descend(space, |_, up_to| up_to <= position)?;
+        return Ok(row.map(|row| (row, position - passed)));
+    }
+
+    // In each shard, the rows before `low` precede the wanted one, and those from `high` on follow.
+    let counts = |is_counted: &dyn Fn(&[u8]) -> bool| -> Result<Vec<i64>, StorageError> {
+        shards.iter().map(|space| Ok(descend(space, |row, _| is_counted(row))?.0)).collect()
+    };
+    let sum = |counts: &[i64]| counts.iter().sum::<i64>();
+    let mut low = vec![0; shards.len()];
+    let mut high = shards.iter().map(total_of).collect::<Result<Vec<_>, _>>()?;
+    while (sum(&low)..sum(&high)).contains(&position) {
+        // A hash has divided the rows, so the wanted one is near the same fraction of each shard.
+        let widest = (0..shards.len()).max_by_key(|shard| high[*shard] - low[*shard]).unwrap_or(0);
+        let scaled = i128::from(position - sum(&low)) * i128::from(high[widest] - low[widest]);
+        let guess = low[widest] + (scaled / i128::from(sum(&high) - sum(&low))) as i64;
+        let Some(pivot) = descend(&shards[widest], |_, up_to| up_to <= guess)?.1 else { break };
+
+        let before = counts(&|row| *row < *pivot)?;
+        if position < sum(&before) {
+            high = before;
+            continue;
+        }
+        low = counts(&|row| *row <= *pivot)?;
+        if position < sum(&low) {
+            return Ok(Some((pivot, position - sum(&before))));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the number of all rows.
-pub(super) fn total(space: &Space<'_>) -> Result<i64, StorageError> {
+pub(super) fn total(shards: &[Space<'_>]) -> Result<i64, StorageError> {
+    shards.iter().map(total_of).sum()
+}
+
+fn total_of(space: &Space<'_>) -> Result<i64, StorageError> {
     let mut total = 0;
     space.scan(&[LEVELS], &mut |_, value| {
         total += Copies::decode(value).count;

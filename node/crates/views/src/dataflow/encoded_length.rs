@@ -16,7 +16,8 @@ const FIRST_BLOCKS: [usize; 4] = [8; 4];
 const BLOCK_BYTES: usize = 32;
 
 /// The encoding of the values of a type, after a first byte.
-enum Encoding {
+#[derive(Clone, Debug)]
+pub(super) enum Encoding {
     Fixed(usize),
     Blocks,
 }
@@ -43,7 +44,7 @@ impl JoinInput {
 }
 
 impl Encoding {
-    fn of(data_type: &DataType) -> Option<Encoding> {
+    pub fn of(data_type: &DataType) -> Option<Encoding> {
         use DataType::{Binary, BinaryView, LargeBinary, LargeUtf8, Utf8, Utf8View};
         match data_type {
             Utf8 | LargeUtf8 | Utf8View | Binary | LargeBinary | BinaryView => {
@@ -56,7 +57,7 @@ impl Encoding {
     }
 
     /// Returns the length of the ascending value with which `bytes` begin.
-    fn length(&self, bytes: &[u8]) -> Option<usize> {
+    pub fn length(&self, bytes: &[u8]) -> Option<usize> {
         if let Encoding::Fixed(width) = self {
             return Some(1 + width);
         }

@@ -258,7 +258,7 @@ impl<'a> Slice<'a> {
                     _ => Found::Released(outlet.node, changes),
                 })
             }
-            Task::Values { node, call, finder } => self.values(*node, *call, finder),
+            Task::Values { node, call, action } => self.values(*node, *call, action),
             Task::ClearTally(node) => {
                 let mut tally = space_of(self.graph, task, self.stored);
                 self.entries.drain(..).for_each(|(key, _)| tally.replace(key, Copies::default()));
@@ -397,11 +397,11 @@ impl<'a> Slice<'a> {
         Ok(Some((window, Edge::new(window, Time(horizon.0.saturating_sub(lag)))?)))
     }
 
-    fn values(&mut self, node: NodeId, call: usize, finder: &Finder) -> Result<Found, StepError> {
+    fn values(&mut self, node: NodeId, call: usize, action: &Action) -> Result<Found, StepError> {
         let group = group_at(self.graph, node);
         let input = &self.graph.nodes[self.graph.nodes[node].inputs[0]].schema;
         let values = group.stored_values(call, input, &self.entries)?;
-        let erased = retracted(self.keys.select(finder, &values, true)?);
+        let erased = self.act(action, values)?;
         if erased.is_empty() {
             return Ok(Found::Nothing);
         }
@@ -441,7 +441,10 @@ impl<'a> Slice<'a> {
 
     /// Returns what an action does to the rows of the entries.
     fn changes(&self, action: &Action, rows: RecordBatch) -> Result<Changes, ArrowError> {
-        let stored = counted(rows, &self.entries);
+        self.act(action, counted(rows, &self.entries))
+    }
+
+    fn act(&self, action: &Action, stored: Changes) -> Result<Changes, ArrowError> {
         match action {
             Action::Retract(finder) => self.keys.select(finder, &stored, true).map(retracted),
             Action::Blank(mentions) => self.keys.blank(mentions, &stored),

@@ -119,7 +119,7 @@ impl Value {
         match share {
             Share::Beside => Value::Other,
             Share::Key { part, form, is_total } => Value::Key { part, form, is_total },
-            Share::Counters { .. } | Share::Computed => Value::Computed,
+            Share::Listed(_) | Share::Computed => Value::Computed,
         }
     }
 
@@ -364,7 +364,8 @@ impl Trace {
         }
         let column_of = |part: usize| {
             let key = Value::Key { part, form: 0, is_total: true };
-            revealing.clone().find(|column| self.columns[*column] == key)
+            let is_key = |value: Value| value == key || (self.parts == 1 && value.owned() == key);
+            revealing.clone().find(|column| is_key(self.columns[*column]))
         };
         let columns = (0..self.parts).map(column_of).collect::<Option<Vec<usize>>>()?;
         let embedding = Embedding::new(expression, input, &columns)?;
@@ -372,7 +373,8 @@ impl Trace {
             return None;
         }
         let is_total = embedding.is_total();
-        Some(Value::Key { part: 0, form: form_of(forms, Form::Embedded(embedding)), is_total })
+        let key = Value::Key { part: 0, form: form_of(forms, Form::Embedded(embedding)), is_total };
+        Some(self.columns[columns[0]].origin().map_or(key, |origin| key.shared_by(origin)))
     }
 }
 

@@ -16,6 +16,7 @@ use arrow::row::{RowConverter, SortField};
 
 use super::changes::{Changes, canonical};
 use super::erasure_columns::{Finder, Form, Forms, WIDE_FORM};
+use super::erasure_listings::Listing;
 use crate::fold::spell;
 
 /// Computes the hash of an encoded key.
@@ -31,6 +32,7 @@ pub(super) struct Keys {
     pub is_widened: bool,
     /// The values of the [tags](super::erasure_tags).
     pub tags: Vec<ArrayRef>,
+    pub listings: Vec<Listing>,
 }
 
 /// Returns the hash of each row of some columns, which have a key in this form.

@@ -8,9 +8,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, ListArray};
-use arrow::buffer::OffsetBuffer;
-use arrow::compute::{filter, nullif, or};
+use arrow::array::{Array, ArrayRef, BooleanArray};
+use arrow::compute::{nullif, or};
 use arrow::error::ArrowError;
 
 use super::changes::Changes;
@@ -49,8 +48,8 @@ pub(super) enum Share {
     Beside,
     /// As [`Value::Key`].
     Key { part: usize, form: usize, is_total: bool },
-    /// The result of `top_k` of the key.
-    Counters { form: usize },
+    /// The key among others, in the [listing](super::erasure_listings) with this index.
+    Listed(usize),
     /// As [`Value::Computed`].
     Computed,
 }
@@ -60,8 +59,8 @@ pub(super) enum Share {
 pub(super) struct Mention {
     /// The columns of each copy of the key, and its form.
     keys: Vec<(Vec<usize>, usize)>,
-    /// The results of `top_k`, each with the form of its values.
-    counters: Vec<(usize, usize)>,
+    /// The columns that list keys, each with the index of its listing.
+    listed: Vec<(usize, usize)>,
     /// The columns that become null if any of those has an erased key.
     beside: Vec<usize>,
     /// The columns of both sides of a full join. A row in which all have become null goes.
@@ -135,9 +134,7 @@ impl Trace {
                 Share::Key { form, .. } if self.parts == 1 => {
                     mention.keys.push((vec![column], form));
                 }
-                Share::Counters { form } if self.parts == 1 => {
-                    mention.counters.push((column, form));
-                }
+                Share::Listed(listing) if self.parts == 1 => mention.listed.push((column, listing)),
                 _ => {
                     needs_finder |= share != Share::Beside;
                     mention.beside.push(column);
@@ -193,9 +190,9 @@ impl Keys {
             }
             changed = or(&changed, &found)?;
         }
-        for &(column, form) in &mention.counters {
+        for &(column, listing) in &mention.listed {
             let found;
-            (columns[column], found) = self.without_counters(columns[column].as_list(), form)?;
+            (columns[column], found) = self.listings[listing].remove(self, &columns[column])?;
             changed = or(&changed, &found)?;
         }
 
@@ -204,20 +201,5 @@ impl Keys {
             columns[column] = nullif(&columns[column], &changed)?;
         }
         Ok(changed)
-    }
-
-    /// Removes the erased keys from results of `top_k`. Also returns which had any.
-    fn without_counters(
-        &self,
-        lists: &ListArray,
-        form: usize,
-    ) -> Result<(ArrayRef, BooleanArray), ArrowError> {
-        let (field, offsets, items, nulls) = lists.clone().into_parts();
-        let erased = self.are_erased(&items.as_struct().columns()[..1], form)?;
-        let each = || offsets.windows(2).map(|ends| &erased[ends[0] as usize..ends[1] as usize]);
-        let lengths = each().map(|erased| erased.iter().filter(|it| !**it).count());
-        let items = filter(&items, &Vec::from_iter(erased.iter().map(|it| !it)).into())?;
-        let lists = ListArray::try_new(field, OffsetBuffer::from_lengths(lengths), items, nulls)?;
-        Ok((Arc::new(lists), Vec::from_iter(each().map(|erased| erased.contains(&true))).into()))
     }
 }

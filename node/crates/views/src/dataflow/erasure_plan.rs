@@ -8,6 +8,7 @@ use arrow::array::ArrayRef;
 
 use super::erasure_columns::{Finder, Form, Forms};
 use super::erasure_keys::{HashKey, Keys, key_hashes};
+use super::erasure_listings::Listing;
 use super::erasure_mentions::Mention;
 use super::erasure_replay::Route;
 use super::erasure_trace::{KEEPS_VALUES, Obstacle};
@@ -44,6 +45,7 @@ pub struct ErasurePlan {
     pub(super) forms: Forms,
     /// The values of the [tags](super::erasure_tags).
     pub(super) tags: Vec<ArrayRef>,
+    pub(super) listings: Vec<Listing>,
     /// The constants that functions show in the place of a key, each after its part and form.
     pub(super) defaults: Vec<(usize, usize, ArrayRef)>,
     /// The outer joins that retract rows whose matches may be freed.
@@ -110,8 +112,8 @@ pub(super) enum Task {
     Rows { node: NodeId, input: usize },
     /// Changes the rows in a schedule of the outlet with this index.
     Outlet { outlet: usize, part: SchedulePart, action: Action },
-    /// Removes values from one aggregate of all groups.
-    Values { node: NodeId, call: usize, finder: Finder },
+    /// Changes the values that one aggregate has stored, in all groups.
+    Values { node: NodeId, call: usize, action: Action },
     /// Fills an operator that was cleared.
     Rebuild(Route),
     /// Gives a union the rows of an input again, as far as the guards admit them.
@@ -162,8 +164,14 @@ impl ErasurePlan {
     }
 
     pub(super) fn keys(&self, hashes: BTreeSet<KeyHash>, hash: HashKey) -> Keys {
-        let is_widened = self.is_widened;
-        Keys { hashes, hash, forms: self.forms.clone(), is_widened, tags: self.tags.clone() }
+        Keys {
+            hashes,
+            hash,
+            forms: self.forms.clone(),
+            is_widened: self.is_widened,
+            tags: self.tags.clone(),
+            listings: self.listings.clone(),
+        }
     }
 
     /// Returns the hashes of all forms of some keys, given one array for each of their columns.

@@ -171,7 +171,12 @@ impl Tracer<'_> {
     }
 
     pub(super) fn group(&mut self, id: NodeId, group: &Group, input: &Trace) -> Traced {
-        let input = &input.owned();
+        // A group takes every key for that of its row, except for those in sketches that it merges.
+        let mut owned = input.owned();
+        for call in group.calls.iter().filter(|call| call.merged_sketches(input).is_some()) {
+            owned.columns[call.arguments.start] = input.columns[call.arguments.start];
+        }
+        let input = &owned;
         let keys = input.of(0..group.key_count());
         let finder = keys.finder();
         let is_apart = finder.as_ref().is_some_and(|finder| finder.is_total);
@@ -203,7 +208,9 @@ impl Tracer<'_> {
         }
         self.plan.effects.insert(ErasureEffect::Final);
         let calls = group.calls.iter().enumerate();
-        let results = calls.map(|(index, call)| call.mention_of((id, index), input, &keys));
+        let listings = &mut self.plan.listings;
+        let results =
+            calls.map(|(index, call)| call.mention_of((id, index), input, &keys, listings));
         let output = input.with(keys.columns.iter().copied().chain(results));
         Ok(Some(Trace { flow: Flow::Stored, ..output }))
     }
@@ -220,6 +227,11 @@ impl Tracer<'_> {
                 let is_stored = column < group.key_count() || kept.contains(&column);
                 if is_stored { *value } else { Value::Other }
             }));
+            if call.merged_sketches(input).is_some() {
+                let action = Action::Blank(stored.mentions(&mut self.plan.kept_parts)?);
+                self.plan.tasks.push(Task::Values { node, call: index, action });
+                continue;
+            }
             let Some(finder) = self.search(&stored)? else { continue };
             if !call.lists_values() {
                 return Err(KEEPS_VALUES);
@@ -230,7 +242,11 @@ impl Tracer<'_> {
                 self.plan.is_positional = true;
             }
             finders.insert(index, finder.clone());
-            self.plan.tasks.push(Task::Values { node, call: index, finder });
+            self.plan.tasks.push(Task::Values {
+                node,
+                call: index,
+                action: Action::Retract(finder),
+            });
         }
         if group.key_count() == 0 && finders.len() == group.calls.len() {
             self.plan.leave(Remainder::Nothing);

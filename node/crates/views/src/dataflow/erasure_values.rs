@@ -11,12 +11,14 @@ use super::codec::{KeyCodec, ascending};
 use super::context::StepError;
 use super::erasure::Entry;
 use super::erasure_columns::{Trace, Value};
+use super::erasure_listings::{Listing, ListingKind};
 use super::erasure_mentions::{Origin, Share};
 use super::graph::NodeId;
 use super::group::{self, Group};
 use super::state::{Copies, StorageError};
 use crate::aggregate::retractable::Totals;
 use crate::aggregate::{Aggregate, AggregateCall, AggregateMode, States};
+use crate::fold::is_measurement;
 
 impl Call {
     /// Returns true if [`Group::stored_values`] can list the values.
@@ -44,21 +46,56 @@ impl Call {
                 value
             }
             (FrequentItems { .. } | Model(_), _) => Value::Computed,
+            (Aggregate::Collected { .. }, value) if !is_measurement(&self.call.output_type) => {
+                value.obscured()
+            }
             _ => Value::Other,
         }
     }
 
     /// Like [`Call::result_of`], for a group that stays and has these `keys`.
-    pub(super) fn mention_of(&self, place: (NodeId, usize), input: &Trace, keys: &Trace) -> Value {
+    pub(super) fn mention_of(
+        &self,
+        place: (NodeId, usize),
+        input: &Trace,
+        keys: &Trace,
+        listings: &mut Vec<Listing>,
+    ) -> Value {
         let result = self.result_of(input);
         let origin = Origin::of_function(place.0, place.1, result, keys);
-        match (&self.call.aggregate, input.of(self.kept_arguments()).columns.first()) {
-            (Aggregate::FrequentItems { .. }, Some(&Value::Key { form, .. }))
-                if self.call.output == AggregateMode::Values =>
-            {
-                Value::Shared(origin, Share::Counters { form })
+        match self.listing(input, listings) {
+            Some(listing) => Value::Shared(origin, Share::Listed(listing.index_in(listings))),
+            None => result.as_result_of(origin),
+        }
+    }
+
+    /// Returns how the result lists the key among others, if it does.
+    fn listing(&self, input: &Trace, known: &[Listing]) -> Option<Listing> {
+        if let Some(sketches) = self.merged_sketches(input) {
+            return Some(Listing { kind: ListingKind::Counters, ..known[sketches].clone() });
+        }
+        let Value::Key { form, .. } = input.columns[self.kept_arguments().next()?] else {
+            return None;
+        };
+        let kind = match (&self.call.aggregate, self.call.output) {
+            (Aggregate::FrequentItems { .. }, AggregateMode::Values) => ListingKind::Counters,
+            (Aggregate::FrequentItems { .. }, AggregateMode::State) if !self.call.distinct => {
+                ListingKind::Sketch(self.call.clone())
             }
-            _ => result.as_result_of(origin),
+            (Aggregate::Collected { name: "array_agg", .. }, _) => ListingKind::Items,
+            _ if self.has_classes() => ListingKind::Classes,
+            _ => return None,
+        };
+        Some(Listing { kind, form, key_type: self.values.schema.field(0).data_type().clone() })
+    }
+
+    /// Returns the listing of the argument, if the call merges sketches that have the key.
+    pub(super) fn merged_sketches(&self, input: &Trace) -> Option<usize> {
+        let merges = self.call.input == AggregateMode::State
+            && matches!(self.call.aggregate, Aggregate::FrequentItems { .. });
+        match input.columns[self.kept_arguments().next()?] {
+            Value::Shared(_, Share::Listed(listing)) if merges => Some(listing),
+            _ => None,
         }
     }
 

@@ -22,6 +22,7 @@ use arrow::error::ArrowError;
 
 use super::changes::Changes;
 use super::context::{Context, StepError};
+use super::exchange::Crossings;
 use super::graph::{Graph, NodeId};
 use super::lifetime::{Lifetime, free_all};
 use super::outlet::Outlet;
@@ -50,6 +51,8 @@ pub struct Expiry {
 /// The schedules of a graph, during a step.
 pub(super) struct Expiring<'a> {
     graph: &'a Graph,
+    /// The only stage whose entries can be due, if the graph has stages.
+    stage: Option<u16>,
     /// One for each lifetime.
     keys: Vec<Schedule<'a>>,
     held: Vec<(&'a Outlet, Schedule<'a>)>,
@@ -130,8 +133,9 @@ impl<'a> Expiring<'a> {
         let held = holding.map(|outlet| (outlet, open(outlet.node, SchedulePart::Held))).collect();
         let dropping = outlets.iter().find(|outlet| outlet.rule.retention.is_some());
         let retained = dropping.map(|outlet| (outlet, open(outlet.node, SchedulePart::Retained)));
+        let stage = progress.round.as_ref().map(|position| position.stage);
         let mut expiring =
-            Expiring { graph, keys, held, retained, swept: None, is_dropping: false };
+            Expiring { graph, stage, keys, held, retained, swept: None, is_dropping: false };
         if progress.deferred.last() != Some(&SWEEP) {
             return Ok(expiring);
         }
@@ -160,6 +164,9 @@ impl<'a> Expiring<'a> {
         context: &mut Context<'_>,
     ) -> Result<(), StepError> {
         for (outlet, held) in &mut self.held {
+            if !self.graph.emits_in(outlet.node, self.stage) {
+                continue;
+            }
             let Some(horizon) = marks.horizon_at(self.graph, outlet.node) else { continue };
             let due = held.due(context.sweep_end(horizon), bytes_max)?;
             if !due.is_empty() {
@@ -182,6 +189,9 @@ impl<'a> Expiring<'a> {
         writes: &mut Writes,
     ) -> Result<(), StepError> {
         for (lifetime, schedule) in self.graph.expiry.lifetimes.iter().zip(&mut self.keys) {
+            if !self.graph.runs_in(lifetime.node, self.stage) {
+                continue;
+            }
             let open = |part| Space::new(stored, lifetime.node as u16, part);
             let mut spaces = Vec::from_iter(lifetime.parts(self.graph).map(open));
             // The entries with these prefixes take the other half.
@@ -216,6 +226,9 @@ impl<'a> Expiring<'a> {
         context: &mut Context<'_>,
     ) -> Result<(), StepError> {
         let Some((outlet, retained)) = &self.retained else { return Ok(()) };
+        if !self.graph.emits_in(outlet.node, self.stage) {
+            return Ok(());
+        }
         let due = retained.due(horizon, bytes_max)?;
         context.spend(due.iter().map(Due::bytes).sum())?;
         self.swept = Some((outlet.node, outlet.changes(&due, -1)?));
@@ -243,6 +256,7 @@ impl<'a> Expiring<'a> {
     pub fn finish(
         mut self,
         outputs: &[Changes],
+        crossings: &Crossings<'_>,
         progress: &mut Progress,
         writes: &mut Writes,
         context: &mut Context<'_>,
@@ -252,8 +266,9 @@ impl<'a> Expiring<'a> {
 
         // Schedule the changes.
         for (lifetime, schedule) in self.graph.expiry.lifetimes.iter().zip(&mut self.keys) {
-            let changes = &outputs[lifetime.rows_of];
-            if !changes.is_empty() {
+            if let Some(changes) = crossings.scheduled(lifetime, outputs)
+                && !changes.is_empty()
+            {
                 lifetime.schedule(self.graph, changes, horizon, schedule)?;
             }
         }
@@ -264,11 +279,18 @@ impl<'a> Expiring<'a> {
         }
 
         // Held rows wait only for the streams from which they come.
-        let mut schedules = Vec::from_iter(self.keys.into_iter().map(|keys| (keys, horizon)));
-        for (outlet, held) in self.held {
-            schedules.push((held, progress.marks.horizon_at(self.graph, outlet.node)));
+        let Expiring { graph, stage, .. } = self;
+        let mut schedules = Vec::new();
+        for (lifetime, keys) in graph.expiry.lifetimes.iter().zip(self.keys) {
+            schedules.push((keys, horizon.filter(|_| graph.runs_in(lifetime.node, stage))));
         }
-        schedules.extend(self.retained.map(|(_, retained)| (retained, horizon)));
+        for (outlet, held) in self.held {
+            let horizon = progress.marks.horizon_at(graph, outlet.node);
+            schedules.push((held, horizon.filter(|_| graph.emits_in(outlet.node, stage))));
+        }
+        if let Some((outlet, retained)) = self.retained {
+            schedules.push((retained, horizon.filter(|_| graph.emits_in(outlet.node, stage))));
+        }
 
         // Store the schedules, and look for an entry that is due.
         let mut swept = horizon;

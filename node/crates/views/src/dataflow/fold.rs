@@ -22,6 +22,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
+use alluvium_core::stream::StreamDefinition;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, SchemaRef, UInt64Type};
@@ -50,6 +51,8 @@ const DROPPED_GROUPS: u8 = 1;
 pub struct Fold {
     definition: Arc<Definition>,
     partitions: u32,
+    /// The number of partitions with which the stream was created.
+    first_partitions: u32,
     output: RowCodec,
 }
 
@@ -74,10 +77,15 @@ impl Fold {
     /// Fails if a column has a type that cannot be stored.
     pub fn new(
         definition: Arc<Definition>,
-        partitions: u32,
+        stream: &StreamDefinition,
         output: &SchemaRef,
     ) -> Result<Fold, ArrowError> {
-        Ok(Fold { definition, partitions, output: RowCodec::new(output, &[])? })
+        Ok(Fold {
+            definition,
+            partitions: stream.partitions,
+            first_partitions: stream.first_partitions(),
+            output: RowCodec::new(output, &[])?,
+        })
     }
 
     /// Returns true if each event makes the operator merge all sessions of the view.
@@ -103,7 +111,7 @@ impl Fold {
 
     /// See [`super::Graph::description`].
     pub(super) fn description(&self) -> String {
-        format!("fold {} in {}", self.definition.fingerprint, self.partitions)
+        format!("fold {} in {}", self.definition.fingerprint, self.first_partitions)
     }
 
     /// Stores a part of a seed, after the former one was [deleted](super::delete_entries). With

@@ -11,6 +11,7 @@ use super::group::Group;
 use super::index::Index;
 use super::join::Join;
 use super::output::Output;
+use super::stages::Stages;
 use super::step::spaces_of;
 use super::temporal::TemporalJoin;
 use super::timer::Timer;
@@ -34,6 +35,8 @@ pub struct Graph {
     pub indexes: Vec<Index>,
     /// What the horizon does, if there is one.
     pub expiry: Expiry,
+    /// The exchanges, if this is the graph of a shard.
+    pub stages: Option<Stages>,
 }
 
 /// An operator and its inputs.

@@ -17,17 +17,18 @@
 //! ```
 
 use std::ops::Range;
+use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::SchemaRef;
+use arrow::array::{ArrayRef, AsArray, BinaryArray, RecordBatch};
+use arrow::datatypes::{DataType, Field, SchemaRef};
 use arrow::error::ArrowError;
 
 use super::calls::{Call, Edit, GroupedRows};
-use super::changes::{Changes, conform, take_all};
+use super::changes::{Changes, conform, nullable, take_all};
 use super::codec::{KeyCodec, RowCodec, ascending};
+use super::collected::Results;
 use super::context::{Context, StepError, bisect};
 use super::state::{Space, StorageError};
-use crate::aggregate::States;
 use crate::fingerprint::list;
 
 /// Groups rows by their leading columns.
@@ -135,6 +136,62 @@ impl Group {
         spaces: &mut [Space<'_>],
         context: &mut Context<'_>,
     ) -> Result<Changes, StepError> {
+        self.update(input, edits, None, spaces, context)
+    }
+
+    /// Returns true if shards can aggregate their rows before they send them.
+    pub(super) fn can_combine(&self) -> bool {
+        !self.calls.is_empty() && self.calls.iter().all(Call::can_combine)
+    }
+
+    /// Returns the columns of [`Group::combine`]: the keys, and the inline states of all calls.
+    pub(super) fn partial_schema(&self, input: &SchemaRef) -> SchemaRef {
+        let states = Arc::new(Field::new("states", DataType::Binary, true));
+        nullable(input.fields()[..self.key_count()].iter().chain([&states]))
+    }
+
+    /// Returns one row for each group that some changes touch, with the sum of their weights.
+    pub(super) fn combine(
+        &self,
+        input: &Changes,
+        schema: &SchemaRef,
+        space: &mut Space<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        let encoded = self.keys.encode(&input.rows)?;
+        let grouped = GroupedRows::new(input, &encoded, self.keys.keys.is_empty());
+        let mut weights = vec![0; grouped.keys.len()];
+        for (slot, weight) in grouped.slots.iter().zip(&input.weights) {
+            weights[*slot as usize] += weight;
+        }
+        let mut states = vec![Vec::new(); grouped.keys.len()];
+        for call in &self.calls {
+            call.combine(&grouped, &mut states, space, context)?;
+        }
+        let mut columns = take_all(&input.rows.columns()[..self.key_count()], &grouped.first_rows)?;
+        columns.push(Arc::new(BinaryArray::from_iter_values(states)));
+        Ok(Changes::of(schema, columns, weights)?)
+    }
+
+    /// Like [`Group::apply`], for the rows of [`Group::combine`].
+    pub(super) fn merge(
+        &self,
+        input: &Changes,
+        spaces: &mut [Space<'_>],
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        let states = input.rows.column(self.key_count()).as_binary::<i32>();
+        self.update(input, None, Some(states.iter().flatten().collect()), spaces, context)
+    }
+
+    fn update(
+        &self,
+        input: &Changes,
+        edits: Option<&[Edit]>,
+        mut partials: Option<Vec<&[u8]>>,
+        spaces: &mut [Space<'_>],
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
         // Give each group that the changes touch a slot. The vectors below are indexed by slot.
         let encoded = self.keys.encode(&input.rows)?;
         let grouped = GroupedRows::new(input, &encoded, self.keys.keys.is_empty());
@@ -166,8 +223,14 @@ impl Group {
         let mut results = Vec::with_capacity(self.calls.len());
         for (index, (call, space)) in self.calls.iter().zip(call_spaces).enumerate() {
             let edit = edits.map(|edits| &edits[index]);
-            let states =
-                call.apply(&grouped, edit, &mut stored_states, &mut new_states, space, context)?;
+            let states = match &mut partials {
+                Some(partials) => {
+                    call.merge(&grouped.slots, partials, &mut stored_states, &mut new_states)?
+                }
+                None => {
+                    call.apply(&grouped, edit, &mut stored_states, &mut new_states, space, context)?
+                }
+            };
             results.push(states);
         }
 
@@ -203,7 +266,7 @@ impl Group {
     }
 
     /// Computes the row of each group from the states of its calls.
-    fn reports(&self, grouped: &GroupedRows<'_>, results: &[Box<dyn States>]) -> Vec<Report> {
+    fn reports(&self, grouped: &GroupedRows<'_>, results: &[Results]) -> Vec<Report> {
         let attempt = |slots: Range<usize>| {
             let rows = self.finish(grouped, results, slots.clone())?;
             let encoded = self.output.all.encode(&rows)?;
@@ -225,7 +288,7 @@ impl Group {
     fn finish(
         &self,
         grouped: &GroupedRows<'_>,
-        results: &[Box<dyn States>],
+        results: &[Results],
         slots: Range<usize>,
     ) -> Result<RecordBatch, StepError> {
         let keys = &grouped.input.rows.columns()[..self.keys.keys.len()];

@@ -59,6 +59,15 @@ impl Index {
         Space::below(stored, prefix(self.id))
     }
 
+    /// Returns the space of each shard.
+    fn spaces<'a>(&self, stored: &'a dyn Stored) -> Vec<Space<'a>> {
+        let mut shards = stored.shards();
+        if shards.is_empty() {
+            shards.push(stored);
+        }
+        shards.into_iter().map(|shard| self.space(shard)).collect()
+    }
+
     /// Returns rows of the result as the index holds them.
     ///
     /// # Errors
@@ -101,11 +110,11 @@ impl Index {
         stored: &dyn Stored,
         range: &KeyRange,
     ) -> Result<Range<i64>, StepError> {
-        let space = self.space(stored);
+        let spaces = self.spaces(stored);
         let position = |key: &[u8]| match key.strip_prefix(self.rows.prefix.as_slice()) {
-            Some(row) => counts::position(&space, row),
+            Some(row) => counts::position(&spaces, row),
             // The end of an unbounded range lies after all keys with the prefix.
-            None => counts::total(&space),
+            None => counts::total(&spaces),
         };
         let start = position(&range.start)?;
         Ok(start..position(&range.end)?.max(start))
@@ -123,7 +132,7 @@ impl Index {
     ) -> Result<KeyRange, StepError> {
         let first = self.positions(stored, range)?.start.saturating_add(count);
         let end = range.end.clone();
-        Ok(match counts::row_at(&self.space(stored), first)? {
+        Ok(match counts::row_at(&self.spaces(stored), first)? {
             Some((row, skipped)) => KeyRange { start: self.rows.key(&row), end, skipped },
             None => KeyRange { start: end.clone(), end, skipped: 0 },
         })
@@ -167,7 +176,7 @@ impl Index {
         within: &[KeyRange],
     ) -> Result<Vec<Option<i64>>, StepError> {
         let rows = self.canonical(rows)?;
-        let space = self.space(stored);
+        let spaces = self.spaces(stored);
         let partitions = self.leading(&rows, ranking.partition)?;
         let peers = self.leading(&rows, ranking.peers.unwrap_or(self.rows.order().len()))?;
         let mut ranks = Vec::with_capacity(rows.num_rows());
@@ -179,8 +188,8 @@ impl Index {
             // rank = 1 + rows before the first peer − rows before the partition
             let mut rank = None;
             if within.iter().any(|range| range.start <= key && key < range.end) {
-                let before = counts::position(&space, partition)?;
-                rank = Some(1 + counts::position(&space, first)? - before);
+                let before = counts::position(&spaces, partition)?;
+                rank = Some(1 + counts::position(&spaces, first)? - before);
             }
 
             // Peers share that rank. Without peers, the run has the copies of one row, which are

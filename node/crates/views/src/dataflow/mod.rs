@@ -39,6 +39,8 @@
 //! 10. `links` ties a copy to others: a view supplies its changes in a `journal`, and a table its
 //!     `replaced` rows, or its `rescued` ones after a recovery. `fold` passes on the groups of a
 //!     fold.
+//! 11. `stages` divides a graph among shards. `exchange` passes their changes through a `mailbox`,
+//!     and `traffic` counts those. `merged` reads their state as one, and `ownership` divides it.
 
 mod added_columns;
 mod band;
@@ -46,6 +48,7 @@ mod calls;
 mod candidates;
 mod changes;
 mod codec;
+mod collected;
 mod context;
 mod counts;
 mod deferred;
@@ -55,6 +58,7 @@ mod erasure_columns;
 mod erasure_frames;
 mod erasure_joins;
 mod erasure_keys;
+mod erasure_listings;
 mod erasure_mentions;
 mod erasure_plan;
 mod erasure_replay;
@@ -67,6 +71,7 @@ mod erasure_trace;
 mod erasure_unions;
 mod erasure_values;
 mod erasure_windows;
+mod exchange;
 mod expiry;
 mod fingerprint;
 mod fold;
@@ -81,10 +86,13 @@ mod kept_sessions;
 mod key_widths;
 mod lifetime;
 mod links;
+mod mailbox;
 mod map;
+mod merged;
 mod neighbourhood;
 mod outlet;
 mod output;
+mod ownership;
 mod pass;
 mod progress;
 mod purge;
@@ -95,6 +103,7 @@ mod rescued;
 mod result_log;
 mod running;
 mod schedule;
+mod stages;
 mod state;
 pub mod step;
 #[cfg(test)]
@@ -102,6 +111,7 @@ mod stored_forms;
 mod succession;
 mod temporal;
 mod timer;
+mod traffic;
 mod trim;
 mod unnest;
 mod upsert;
@@ -131,6 +141,8 @@ pub use self::journal::{Journal, JournalEntry, JournalRead, Place};
 pub use self::kept::{Kept, KeptEvents, KeptRows, KeptSessions};
 pub use self::lifetime::{End, Lifetime};
 pub use self::links::{InputPosition, Links, Seed};
+pub use self::mailbox::{Block, RoundPosition, delete_sent, outbox_range};
+pub use self::merged::{EntryPage, Merged, scan_together};
 pub use self::neighbourhood::Frames;
 pub use self::outlet::{Outlet, OutletRule, RowTime};
 pub use self::output::{KeyRange, Output, quarantine};
@@ -140,11 +152,13 @@ pub use self::replaced::{Replaced, delete_entries, trim_replaced};
 pub use self::rescued::{Rescued, Slices};
 pub use self::result_log::ResultLog;
 pub use self::running::{RunningTotal, RunningTotals};
+pub use self::stages::{Exchange, Payload, Route, Stages};
 pub use self::state::{Scan, StorageError, Stored, Visit, Writes};
 pub use self::step::{Stepped, Supplied, step, step_supplied};
 pub use self::succession::{GraphState, Inherited, Succession};
 pub use self::temporal::TemporalJoin;
 pub use self::timer::{Comparison, Threshold, Timer};
+pub use self::traffic::Traffic;
 pub use self::unnest::{EmptyLists, Unnest};
 pub use self::upsert::{EventColumns, Upsert};
 pub use self::watermark::{Closed, Delays, Gate, Handover, Marks};

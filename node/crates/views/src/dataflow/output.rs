@@ -170,10 +170,10 @@ impl Output {
         mut visit: impl FnMut(&[u8]) -> ControlFlow<B>,
     ) -> Result<ControlFlow<B>, StorageError> {
         let mut flow = ControlFlow::Continue(());
-        let mut skipped = range.skipped;
         stored.scan(&range.start, Some(&range.end), &mut |key, value| {
-            // Only copies of the first row are skipped.
-            let mut copies = std::mem::take(&mut skipped)..Copies::decode(value).count;
+            // Only copies of the first row are skipped, and another shard may have that.
+            let skipped = if key == range.start { range.skipped } else { 0 };
+            let mut copies = skipped..Copies::decode(value).count;
             flow = copies.try_for_each(|_| visit(&key[self.prefix.len()..]));
             if flow.is_break() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         })?;

@@ -16,6 +16,7 @@
 //! | from version 8: has result log flag | result log, if so
 //!                   | diverged: list of (table u64 | list of (partition u32 | next offset u64))
 //! | from version 9: variant u64
+//! | from version 10: the position of a shard, as in `super::mailbox`
 //! ```
 //!
 //! Version 2 is written whenever it suffices, so that the release which knows no other can go on
@@ -31,11 +32,12 @@ use alluvium_core::time::Time;
 
 use super::index_work::IndexWork;
 use super::links::Links;
+use super::mailbox::RoundPosition;
 use super::result_log::ResultLog;
 use super::succession::Inherited;
 use super::watermark::Marks;
 
-const VERSION: u8 = 9;
+const VERSION: u8 = 10;
 
 /// The state of a dataflow besides that of its operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -81,6 +83,8 @@ pub struct Progress {
     pub diverged: BTreeMap<StreamId, Frontier>,
     /// Set until the new sources of an heir have caught up with the kept ones. It is not stored.
     pub inherited: Option<Inherited>,
+    /// The position in the rounds of the view, if the graph has stages.
+    pub round: Option<Box<RoundPosition>>,
 }
 
 /// The size of some state.
@@ -112,6 +116,11 @@ impl Progress {
         frontier.and_then(|frontier| frontier.0.get(&partition).copied()).unwrap_or_default()
     }
 
+    /// Returns the position of a shard in its rounds.
+    pub fn round_mut(&mut self) -> &mut RoundPosition {
+        self.round.get_or_insert_default()
+    }
+
     /// Returns true if some rows of the result are not stored in order.
     #[must_use]
     pub fn has_logged_rows(&self) -> bool {
@@ -130,15 +139,24 @@ impl Progress {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        let has_variant = self.variant != 0;
+        let has_round = self.round.is_some();
+        let has_variant = has_round || self.variant != 0;
         let has_diverged = has_variant || !self.diverged.is_empty();
         let has_log = has_diverged || self.result_log.is_some();
         let has_links = has_log || self.links != Links::default();
         let has_erased = has_links || self.erased != 0;
         let has_marks = has_erased || self.marks != Marks::default();
         let needs_version_3 = has_marks || !self.deferred.is_empty() || self.time.is_some();
-        let additions =
-            [needs_version_3, has_marks, has_erased, has_links, has_log, has_diverged, has_variant];
+        let additions = [
+            needs_version_3,
+            has_marks,
+            has_erased,
+            has_links,
+            has_log,
+            has_diverged,
+            has_variant,
+            has_round,
+        ];
         writer.u8(2 + additions.map(u8::from).iter().sum::<u8>());
         writer.u64(self.fingerprint);
         writer.i64(self.rows);
@@ -188,6 +206,9 @@ impl Progress {
         }
         if has_variant {
             writer.u64(self.variant);
+        }
+        if let Some(round) = &self.round {
+            round.encode(&mut writer);
         }
         writer.finish().into()
     }
@@ -243,6 +264,9 @@ impl Progress {
         }
         if 9 <= version {
             progress.variant = reader.u64()?;
+        }
+        if 10 <= version {
+            progress.round = Some(Box::new(RoundPosition::decode(&mut reader)?));
         }
         reader.end().map(|()| progress)
     }

@@ -52,6 +52,11 @@ pub trait Stored: Send + Sync + Debug {
         Ok(())
     }
 
+    /// Returns the state of each shard, if this is [that of several](super::Merged).
+    fn shards(&self) -> Vec<&dyn Stored> {
+        Vec::new()
+    }
+
     /// Returns a scan that visits ranges below `end`. A range must not include an entry that an
     /// earlier one has passed, which lets a store serve them all from one iterator. The entry at
     /// which a visit breaks has not been passed.
@@ -106,7 +111,7 @@ impl Copies {
     }
 
     /// Returns the value to store. A row without copies has no entry.
-    fn encode(self) -> Option<Vec<u8>> {
+    pub fn encode(self) -> Option<Vec<u8>> {
         (self.count != 0).then(|| [self.count.to_le_bytes(), self.note.to_le_bytes()].concat())
     }
 }

@@ -11,6 +11,7 @@ use super::context::{Context, Limits, StepError};
 use super::deferred::Deferred;
 use super::erasure::{Eraser, Revision};
 use super::erasure_plan::Port;
+use super::exchange::Crossings;
 use super::expiry::{Expiring, SWEEP};
 use super::graph::{Graph, Node, NodeId, Operator};
 use super::index_work::{IndexWork, before_cursor};
@@ -42,10 +43,21 @@ pub struct Stepped {
 /// What a step gets from other copies, by node.
 #[derive(Debug, Default)]
 pub struct Supplied {
-    /// The changes of other views.
+    /// The changes of other views. A shard has those of each exchange, by its index.
     pub changes: BTreeMap<u16, Changes>,
     /// The rows that the events of tables replace, for the nodes that borrow them.
     pub replaced: BTreeMap<u16, Replaced>,
+    /// The keys of the received blocks that the step uses up.
+    pub consumed: Vec<Vec<u8>>,
+}
+
+/// What the operators of a step have produced. See [`Stepped`].
+struct Computed<'a> {
+    outputs: Vec<Changes>,
+    crossings: Crossings<'a>,
+    writes: Writes,
+    lent: Writes,
+    is_dropping: bool,
 }
 
 /// What a step is for.
@@ -81,6 +93,24 @@ impl<'a> Purpose<'a> {
             }
             _ => Err(StorageError("the table has not supplied its earlier rows".into()).into()),
         }
+    }
+
+    fn supplied(self) -> Option<&'a Supplied> {
+        if let Purpose::Advance(supplied) = self { Some(supplied) } else { None }
+    }
+
+    /// Returns the stored rows that take the place of a node's changes in a succession.
+    fn replayed(self, id: u16, node: &Node) -> Option<Changes> {
+        let Purpose::Replay(replay) = self else { return None };
+        replay.output(id.into(), &node.schema)
+    }
+
+    /// Returns true if the step inserts the rows that need no input. Only shard 0 has those.
+    fn is_first(self, graph: &Graph, progress: &Progress) -> bool {
+        if let Purpose::Replay(replay) = self {
+            return replay.rows.is_none();
+        }
+        progress.usage.is_empty() && graph.stages.iter().all(|stages| stages.shard == 0)
     }
 
     fn revision(self) -> Option<&'a Revision<'a>> {
@@ -155,7 +185,10 @@ pub fn step_supplied(
     progress: &mut Progress,
     limits: &Limits,
 ) -> Result<Stepped, StepError> {
-    step_with(graph, events, Purpose::Advance(supplied), stored, progress, limits)
+    let mut stepped =
+        step_with(graph, events, Purpose::Advance(supplied), stored, progress, limits)?;
+    stepped.writes.deletes.extend_from_slice(&supplied.consumed);
+    Ok(stepped)
 }
 
 /// Runs a [`step`], which may be part of an erasure or of a succession.
@@ -167,28 +200,30 @@ pub(super) fn step_with(
     progress: &mut Progress,
     limits: &Limits,
 ) -> Result<Stepped, StepError> {
-    let mut is_first = progress.usage.is_empty();
+    let is_first = purpose.is_first(graph, progress);
     progress.usage.resize(graph.nodes.len() + 1, Usage::default());
     let mut context = Context::new(limits);
     if let Purpose::Replay(replay) = purpose {
-        is_first = replay.rows.is_none();
         context.quarantined.clone_from(&replay.quarantined);
     }
     let mut writes = Writes::default();
     let mut lent = Writes::default();
     let resumed = progress.deferred.last().copied();
+    let mut crossings = Crossings::new(graph, purpose.supplied());
     let mut expiring = Expiring::begin(graph, stored, progress, &mut writes, &mut context)?;
 
     // Run the operators. Each node comes after its inputs, so their changes are ready.
     let mut outputs: Vec<Changes> = Vec::with_capacity(graph.nodes.len());
     for ((id, node), usage) in (0..OUTPUT_NODE).zip(&graph.nodes).zip(&mut progress.usage) {
-        if let Purpose::Replay(replay) = purpose
-            && let Some(changes) = replay.output(id.into(), &node.schema)
+        if let Some(changes) =
+            purpose.replayed(id, node).or_else(|| crossings.for_outlet(id.into()))
         {
             outputs.push(expiring.hold(id, changes)?);
             continue;
         }
-        let inputs: Vec<&Changes> = node.inputs.iter().map(|input| &outputs[*input]).collect();
+        let inputs: Vec<&Changes> = (0..node.inputs.len())
+            .map(|input| crossings.input(id.into(), input, &outputs))
+            .collect();
         let revised = purpose.revise(id.into(), &inputs)?;
         let inputs = revised.as_ref().map_or(inputs, |revised| revised.iter().collect());
         // Unchanged inputs give an unchanged output. The first step runs every operator anyway,
@@ -263,6 +298,9 @@ pub(super) fn step_with(
                 let node = (id.into(), operator);
                 eraser.refill(node, inputs[0], &mut spaces, &mut deferred, &mut context)?
             }
+            Operator::Group(group) if crossings.has_partials(id.into()) => {
+                group.merge(inputs[0], &mut spaces, &mut context)?
+            }
             Operator::Group(group) => group.apply(inputs[0], &mut spaces, &mut context)?,
             Operator::Window(window) if is_resumed => {
                 window.resume(&mut spaces[0], &mut deferred, &mut context)?
@@ -279,12 +317,13 @@ pub(super) fn step_with(
         }
         set_deferred(&mut progress.deferred, id, deferred.remains()?);
         context.spend(deferred.finish(&mut writes, usage))?;
-        outputs.push(expiring.hold(id, purpose.pass(id.into(), output)?)?);
+        outputs.push(
+            expiring.hold(id, crossings.divert(id.into(), purpose.pass(id.into(), output)?))?,
+        );
     }
-    let is_dropping = expiring.finish(&outputs, progress, &mut writes, &mut context)?;
-    let mut stepped = conclude(graph, &outputs, purpose, stored, progress, writes, context)?;
-    lent.puts.append(&mut stepped.lent.puts);
-    Ok(Stepped { lent, is_dropping, ..stepped })
+    let is_dropping = expiring.finish(&outputs, &crossings, progress, &mut writes, &mut context)?;
+    let computed = Computed { outputs, crossings, writes, lent, is_dropping };
+    conclude(graph, computed, purpose, stored, progress, context)
 }
 
 /// Records whether a node has work left, if its step has found that out.
@@ -305,29 +344,35 @@ fn needs_no_input(node: &Node, links: &Links) -> bool {
         || has_new_seed
 }
 
-/// Stores the result of a step whose nodes have these outputs.
+/// Sends what leaves the stage of a step, and stores its result.
 fn conclude(
     graph: &Graph,
-    outputs: &[Changes],
+    computed: Computed<'_>,
     purpose: Purpose<'_>,
     stored: &dyn Stored,
     progress: &mut Progress,
-    mut writes: Writes,
-    context: Context<'_>,
+    mut context: Context<'_>,
 ) -> Result<Stepped, StepError> {
+    let Computed { outputs, crossings, mut writes, mut lent, mut is_dropping } = computed;
+    if let Some(position) = &mut progress.round {
+        position.is_dropping |= is_dropping;
+        crossings.send(&outputs, stored, position, &mut lent, &mut context)?;
+        is_dropping = std::mem::take(&mut position.is_dropping);
+    }
+
     let none = Changes::none(graph.output.schema());
-    let result = outputs.last().unwrap_or(&none);
+    let result =
+        if outputs.is_empty() { &none } else { crossings.input(outputs.len(), 0, &outputs) };
     let revised = purpose.revise(graph.nodes.len(), &[result])?;
     let result = revised.as_ref().map_or(result, |revised| &revised[0]);
-    let mut lent = Writes::default();
     let result = store_result(graph, result, stored, progress, &mut writes, &mut lent, context)?;
     let emitted = outputs.iter().chain([&result]).map(Changes::len).collect();
-    Ok(Stepped { writes, lent, changes: result, is_dropping: false, emitted })
+    Ok(Stepped { writes, lent, changes: result, is_dropping, emitted })
 }
 
 /// Applies the changes of the last node to the stored result, and returns them. No step reads
 /// the entries of its log, so those go to `lent`.
-fn store_result(
+pub(super) fn store_result(
     graph: &Graph,
     result: &Changes,
     stored: &dyn Stored,

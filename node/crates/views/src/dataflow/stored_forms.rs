@@ -13,6 +13,7 @@ use arrow::array::{
 
 use super::context::Context;
 use super::deferred::Deferred;
+use super::exchange::Crossings;
 use super::expiry::Expiring;
 use super::state::Space;
 use super::upsert::Earlier;
@@ -159,7 +160,13 @@ fn schedules_keep_their_stored_form() {
         inputs: Vec::new(),
         schema: Arc::clone(&schema),
     };
-    let graph = Graph { nodes: vec![source(0), source(1)], output, indexes: Vec::new(), expiry };
+    let graph = Graph {
+        nodes: vec![source(0), source(1)],
+        output,
+        indexes: Vec::new(),
+        expiry,
+        stages: None,
+    };
 
     // Two copies of the row enter each schedule.
     let limits = limits();
@@ -171,7 +178,8 @@ fn schedules_keep_their_stored_form() {
         Expiring::begin(&graph, &Empty, &mut progress, &mut writes, &mut context).unwrap();
     expiring.hold(NODE, changes.clone()).unwrap();
     let outputs = [Changes::none(&schema), changes];
-    expiring.finish(&outputs, &mut progress, &mut writes, &mut context).unwrap();
+    let crossings = Crossings::new(&graph, None);
+    expiring.finish(&outputs, &crossings, &mut progress, &mut writes, &mut context).unwrap();
 
     let expected = [
         // The row, until its retention is over and until it is final.

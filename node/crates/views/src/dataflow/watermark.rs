@@ -15,6 +15,8 @@
 //! having an event of `t − idle_after`. For an event, `t` is its append time. For the view, it is a
 //! [closed](Closed) time. No later event has an earlier append time, so the two agree.
 //!
+//! A partition that the stream has gained starts with the mark that its parent had at the split.
+//!
 //! A gate that is [added later](super::succession) has not seen the first events of its logs. It
 //! takes over the marks of an older gate at fixed offsets. From there, both admit the same events.
 //!
@@ -59,6 +61,8 @@ pub struct Gate {
     pub delays: Delays,
     /// The number of partitions of the stream.
     pub partitions: u32,
+    /// The parent and the split of each partition that the stream has gained.
+    pub parents: BTreeMap<u32, (u32, Offset)>,
     /// The columns of the event time, the partition, the offset and the append time.
     pub columns: [usize; 4],
     /// False if an earlier gate counts the expired events of the same stream.
@@ -130,7 +134,8 @@ impl Gate {
         let Delays { lateness, final_after, idle_after } = self.delays;
         let idle_after = idle_after.map_or("none".to_owned(), |it| it.as_micros().to_string());
         let delays = format!("{} {} {idle_after}", lateness.as_micros(), final_after.as_micros());
-        format!("gate {} of {} after {delays}", self.columns[0], self.partitions)
+        let first_partitions = self.partitions as usize - self.parents.len();
+        format!("gate {} of {first_partitions} after {delays}", self.columns[0])
     }
 
     /// Moves the marks of the partitions past some events, and returns those that have not expired.
@@ -164,7 +169,12 @@ impl Gate {
             if is_before_handover && offset != 0 && !marks.partitions.contains_key(&key) {
                 known.appended_at = Time(appended.value(log[0]));
             }
+            let mut children = self.children_of(key.1);
             for &row in log {
+                let offset = Offset(offsets.value(row).cast_unsigned());
+                while let Some((_, child)) = children.pop_if(|(split, _)| *split <= offset) {
+                    marks.partitions.entry((node, child)).or_insert(known);
+                }
                 if let Some((first, older)) = handover
                     && first.0 <= offsets.value(row).cast_unsigned()
                 {
@@ -215,6 +225,12 @@ impl Gate {
             }
         }
         events.take(&kept)
+    }
+
+    /// Returns the split and the number of each child of a partition, the newest first.
+    fn children_of(&self, partition: u32) -> Vec<(Offset, u32)> {
+        let children = self.parents.iter().rev().filter(|(_, (parent, _))| *parent == partition);
+        children.map(|(child, (_, split))| (*split, *child)).collect()
     }
 
     /// Returns the newest event time of a partition that has had no further event until `time`.
@@ -295,7 +311,9 @@ impl Marks {
     fn partition(&self, gate: &Gate, key: (u16, u32)) -> PartitionMark {
         let since = gate.view_created_at.unwrap_or(self.closed.since);
         let empty = PartitionMark { newest: None, appended_at: since };
-        self.partitions.get(&key).copied().unwrap_or(empty)
+        // A child gets a mark of its own before its parent passes the split.
+        let inherited = || Some(self.partition(gate, (key.0, gate.parents.get(&key.1)?.0)));
+        self.partitions.get(&key).copied().or_else(inherited).unwrap_or(empty)
     }
 
     /// Returns the marks of each partition of each gate.
@@ -321,6 +339,25 @@ impl Marks {
         let horizon = positions.iter().map(|it| it.horizon).min().flatten();
         self.watermark = self.watermark.max(watermark);
         self.horizon = self.horizon.max(horizon);
+    }
+
+    /// Adds what the gates of one shard have seen since it had the marks `before`.
+    pub(super) fn add_shard(&mut self, before: &Marks, shard: &Marks) {
+        self.expired += shard.expired - before.expired;
+        let moved =
+            shard.partitions.iter().filter(|(key, mark)| before.partitions.get(key) != Some(mark));
+        self.partitions.extend(moved);
+    }
+
+    /// Moves to later marks. The next step finds what has become due.
+    pub fn move_to(&mut self, later: &Marks) {
+        *self = Marks { swept: self.swept, ..later.clone() };
+    }
+
+    /// Returns the marks of a state in which nothing is due.
+    #[must_use]
+    pub fn after_sweep(self) -> Marks {
+        Marks { swept: self.horizon, ..self }
     }
 
     /// Returns the lowest horizon of the partitions whose events reach a node.

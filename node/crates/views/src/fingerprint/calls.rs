@@ -55,6 +55,7 @@ fn aggregate_text(aggregate: &Aggregate) -> String {
         }
         Aggregate::Model(Learner::NaiveBayes) => "Model(NaiveBayes)".into(),
         Aggregate::Model(Learner::Gaussian) => "Model(Gaussian)".into(),
+        Aggregate::Collected { name, orders } => ordered_text(name, orders, false),
     }
 }
 

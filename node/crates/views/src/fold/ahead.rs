@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use alluvium_core::ids::Offset;
 use arrow::array::RecordBatch;
 
 use super::error::{FoldError, StoredError};
@@ -42,14 +43,14 @@ struct Current<'a> {
 }
 
 impl ViewState {
-    /// Like [`ViewState::read`] after folding `events`, which start at the next offset, but leaves
+    /// Like [`ViewState::read`] after folding `events`, the next runs and their offsets, but leaves
     /// the state unchanged. Returns the offsets, watermark and counts after the events.
     ///
     /// # Errors
     /// Fails as the fold or the read would.
     pub fn read_ahead(
         &self,
-        events: &[RecordBatch],
+        events: &[(Offset, RecordBatch)],
         keys: &Keys,
         stored: &dyn StoredGroups,
         into: &mut Merge,
@@ -62,7 +63,8 @@ impl ViewState {
         let limits = Limits { resident_bytes_max: usize::MAX };
         let mut scratch = ViewState::at(Arc::clone(&self.layout), self.row.clone(), limits)?;
         scratch.omit(self.deleted.clone());
-        for rows in events {
+        for (first, rows) in events {
+            scratch.skip_to(*first);
             scratch.fold(scratch.row.next, rows, &current)?;
         }
         // The groups that it did not load are read directly, which saves encoding them.

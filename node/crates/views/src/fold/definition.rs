@@ -97,7 +97,7 @@ pub struct GroupBy {
     pub data_type: DataType,
     /// True if the key can be null.
     pub nullable: bool,
-    /// The metadata of the column's field, which tells a UUID from other text.
+    /// The metadata of the column's field, which tells a UUID or JSON from other text.
     pub metadata: HashMap<String, String>,
     /// The expression that computes the key of an event.
     pub expression: Arc<dyn Evaluate>,

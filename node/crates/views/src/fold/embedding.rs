@@ -124,7 +124,8 @@ impl KeyComponent {
         };
         let is_plain = value.data_type().is_string() || value.data_type().is_integer();
         let fits = |text: &String| self.location.pattern.is_empty() || text.len() <= KEY_BYTES_MAX;
-        text_of(&value).filter(|text| is_plain && fits(text))
+        let text = text_of(&value).filter(|text| is_plain && fits(text))?;
+        Some(self.location.pattern.ignores.key(&text)).filter(fits)
     }
 }
 

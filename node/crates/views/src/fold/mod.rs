@@ -63,4 +63,4 @@ pub use row::{Counts, StoredProgress};
 pub use selection::{Comparison, Condition, Selection};
 pub use state::{Folded, Limits, Progress, QUARANTINED_MAX, ViewState};
 pub use stored::{Checkpoint, KeyRange, Quarantined, StoredGroups, Visit, group_hash};
-pub use text_pattern::{TextPattern, Token};
+pub use text_pattern::{Ignored, TextPattern, Token};

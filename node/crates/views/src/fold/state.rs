@@ -231,7 +231,7 @@ impl ViewState {
     }
 
     /// Passes over the events before `offset`, as if they were deleted.
-    pub(crate) fn skip_to(&mut self, offset: Offset) {
+    pub fn skip_to(&mut self, offset: Offset) {
         self.row.counts.filtered += offset.0.saturating_sub(self.row.next.0);
         self.row.next = self.row.next.max(offset);
     }

@@ -27,6 +27,48 @@ pub struct TextPattern {
     pub after: Vec<Token>,
     /// True if the operand itself always has the same length.
     pub has_fixed_length: bool,
+    /// The differences that a search must overlook.
+    pub ignores: Ignored,
+}
+
+/// What functions of the whole text may have changed in its operands.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ignored {
+    /// The case of letters, as after `upper`.
+    pub case: bool,
+    /// Double quotes and backslashes, as in the text of an array.
+    pub quotes: bool,
+    /// Spaces at both ends, as after `trim`.
+    pub padding: bool,
+}
+
+impl Ignored {
+    /// Returns the form in which an operand is compared.
+    pub(super) fn key(self, text: &str) -> String {
+        self.trim(&self.normalize(text)).to_owned()
+    }
+
+    fn trim(self, text: &str) -> &str {
+        if self.padding { text.trim_matches(' ') } else { text }
+    }
+
+    /// Converts each character by itself, so that the result does not depend on its neighbours.
+    fn normalize(self, text: &str) -> String {
+        let letters = text.chars().filter(|letter| !(self.quotes && matches!(letter, '"' | '\\')));
+        if !self.case {
+            return letters.collect();
+        }
+        letters.flat_map(char::to_lowercase).flat_map(char::to_uppercase).collect()
+    }
+
+    fn normalize_tokens(self, tokens: &[Token]) -> Vec<Token> {
+        let each = tokens.iter().map(|token| match token {
+            Token::Text(text) => Token::Text(self.normalize(text)),
+            Token::Optional(inner) => Token::Optional(self.normalize_tokens(inner)),
+            Token::Integer | Token::Bytes(_) | Token::Any => token.clone(),
+        });
+        each.filter(|token| !matches!(token, Token::Text(text) if text.is_empty())).collect()
+    }
 }
 
 impl TextPattern {
@@ -39,12 +81,16 @@ impl TextPattern {
     /// Returns true if separators or fixed lengths mark both ends of the operand. Without them,
     /// `user1` and item 23 look like `user12` and item 3.
     pub(super) fn is_delimited(&self) -> bool {
-        let ends = [delimits(&reversed(&self.before)), delimits(&self.after)];
+        let [before, after] = self.normalized();
+        let ends = [delimits(&reversed(&before)), delimits(&after)];
         if self.has_fixed_length { ends.contains(&true) } else { !ends.contains(&false) }
     }
 
     /// Returns true if no text of a delimited operand can be split in two ways.
     pub(super) fn is_unambiguous(&self) -> bool {
+        if self.ignores != Ignored::default() {
+            return false;
+        }
         let tokens = || self.before.iter().chain(&self.after);
         let has_integer = tokens().any(|token| matches!(token, Token::Integer));
         tokens().all(|token| match token {
@@ -55,21 +101,49 @@ impl TextPattern {
         })
     }
 
-    /// Visits each part of a text that can be the operand.
-    pub(super) fn split<'a>(&self, text: &'a str, mut visit: impl FnMut(&'a str)) {
+    /// Visits each part of a text that can be the operand, in the form of [`Ignored::key`].
+    pub(super) fn split(&self, text: &str, mut visit: impl FnMut(&str)) {
         if self.is_empty() {
-            return visit(text);
+            return visit(&self.ignores.key(text));
         }
-        let starts = prefix_lengths(&self.before, text);
-        let backwards = String::from_iter(text.chars().rev());
-        let suffixes = prefix_lengths(&reversed(&self.after), &backwards);
-        let ends = Vec::from_iter(suffixes.iter().rev().map(|length| text.len() - length));
-        for start in starts {
-            let later = ends[ends.partition_point(|end| *end < start)..].iter();
-            let near = later.take_while(|end| **end - start <= KEY_BYTES_MAX);
-            near.filter_map(|end| text.get(start..*end)).for_each(&mut visit);
+        let [before, after] = self.normalized();
+        let text = self.ignores.normalize(text);
+
+        // `trim` may have removed separators, so try each number of them at both ends.
+        let padding_max = if self.ignores.padding { spaces(&before) + spaces(&after) } else { 0 };
+        for left in 0..=padding_max {
+            for right in 0..=padding_max - left {
+                let padded = format!("{}{text}{}", " ".repeat(left), " ".repeat(right));
+                parts_between(&before, &after, &padded, |part| visit(self.ignores.trim(part)));
+            }
         }
     }
+
+    fn normalized(&self) -> [Vec<Token>; 2] {
+        [&self.before, &self.after].map(|tokens| self.ignores.normalize_tokens(tokens))
+    }
+}
+
+/// Visits each part of a text that can have these tokens around it.
+fn parts_between(before: &[Token], after: &[Token], text: &str, mut visit: impl FnMut(&str)) {
+    let backwards = String::from_iter(text.chars().rev());
+    let suffixes = prefix_lengths(&reversed(after), &backwards);
+    let ends = Vec::from_iter(suffixes.iter().rev().map(|length| text.len() - length));
+    for start in prefix_lengths(before, text) {
+        let later = ends[ends.partition_point(|end| *end < start)..].iter();
+        let near = later.take_while(|end| **end - start <= KEY_BYTES_MAX);
+        near.filter_map(|end| text.get(start..*end)).for_each(&mut visit);
+    }
+}
+
+/// Counts the spaces at the ends of the constants among some tokens.
+fn spaces(tokens: &[Token]) -> usize {
+    let each = tokens.iter().map(|token| match token {
+        Token::Text(text) => text.len() - text.trim_matches(' ').len(),
+        Token::Optional(inner) => spaces(inner),
+        Token::Integer | Token::Bytes(_) | Token::Any => 0,
+    });
+    each.sum()
 }
 
 /// Returns true if the tokens have a separator, or end, before any of varying length.
@@ -134,10 +208,10 @@ mod tests {
     /// Generates tokens, and a text that they can give.
     fn operands() -> impl Strategy<Value = (Vec<Token>, String)> {
         let plain = prop_oneof![
-            "[:é1]{1,2}".prop_map(|text| (Token::Text(text.clone()), text)),
+            "[:é1 ]{1,2}".prop_map(|text| (Token::Text(text.clone()), text)),
             "-?[12]{1,2}".prop_map(|text| (Token::Integer, text)),
             "[a1]{2}".prop_map(|text| (Token::Bytes(2), text)),
-            "[a:é1]{0,3}".prop_map(|text| (Token::Any, text)),
+            "[a:é1 ]{0,3}".prop_map(|text| (Token::Any, text)),
         ];
         let one = (plain, 0..6).prop_map(|((token, text), choice)| match choice {
             0 => (Token::Optional(vec![token]), String::new()),
@@ -154,13 +228,29 @@ mod tests {
             key in "[a:é1]{0,4}",
             (after, suffix) in operands(),
         ) {
-            let pattern = TextPattern { before, after, has_fixed_length: false };
+            let pattern = TextPattern { before, after, ..TextPattern::default() };
             let text = format!("{prefix}{key}{suffix}");
             let mut found = Vec::new();
-            pattern.split(&text, |part| found.push(part));
-            prop_assert!(found.contains(&key.as_str()));
+            pattern.split(&text, |part| found.push(part.to_owned()));
+            prop_assert!(found.contains(&key));
             if pattern.is_delimited() && pattern.is_unambiguous() {
                 prop_assert_eq!(found.len(), 1);
+            }
+        }
+
+        #[test]
+        fn the_operand_is_found_after_a_change_of_case_and_a_trim(
+            (before, prefix) in operands(),
+            key in "[aßΣİı: ]{0,4}",
+            (after, suffix) in operands(),
+        ) {
+            let ignores = Ignored { case: true, quotes: false, padding: true };
+            let pattern = TextPattern { before, after, has_fixed_length: false, ignores };
+            let text = format!("{prefix}{key}{suffix}");
+            for text in [text.to_lowercase(), text.to_uppercase()] {
+                let mut is_found = false;
+                pattern.split(text.trim(), |part| is_found |= part == ignores.key(&key));
+                prop_assert!(is_found);
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{GroupId, NodeId};
 use alluvium_core::transaction::{Status, Step, TransactionId, Verdict, Write};
 
@@ -53,7 +54,9 @@ impl World<ClusterScenario> {
             let participants = participants.clone();
             let write = Write {
                 participants,
+                routing: Routing::default(),
                 keys,
+                stamp: None,
                 event_count: 1,
                 payload: payload_of(nonce, piece_count),
             };

@@ -1,6 +1,9 @@
 //! Parses Avro schemas: <https://avro.apache.org/docs/1.12.0/specification/>.
 //!
-//! Arrow's reader of Avro cannot serve here, because Arrow has no recursive types.
+//! No library serves here. `arrow-avro` refuses recursive records, which Arrow cannot represent.
+//! `apache-avro` 0.23 drops the attributes of primitive types, and `connect.name` on a `long` is
+//! the only place where Debezium gives the unit of a time. Using it would still take this parser,
+//! and a walk over its values that is as long as [`super::avro_value`].
 
 use std::collections::HashMap;
 use std::sync::Arc;

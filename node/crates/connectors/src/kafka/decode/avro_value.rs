@@ -1,4 +1,6 @@
 //! Decodes Avro's binary encoding. The value of a union is that of its branch.
+//!
+//! [`super::avro_schema`] says why no library does this.
 
 use std::sync::Arc;
 

@@ -17,6 +17,13 @@ use super::logical::Logical;
 const UNAVAILABLE: &str = "__debezium_unavailable_value";
 const UNAVAILABLE_UUID: &str = "b68a35a7-17ad-35b3-af2a-ae46edb4545a";
 
+/// The mark of a null that may stand for such a value. No text of PostgreSQL has a zero byte.
+const DOUBTFUL_NULL: &str = "\0null";
+
+/// The fewest items with which an array is presumed to be stored out of line. PostgreSQL begins
+/// with that in rows of 2 kB.
+const LARGE_ITEMS_MIN: usize = 128;
+
 /// The size that no form of the placeholder reaches in JSON.
 const PLACEHOLDER_BYTES_MAX: usize = 256;
 
@@ -43,6 +50,8 @@ pub(super) fn row(
         "t" => return Err("a TRUNCATE is not applied; delete the rows with SQL".into()),
         _ => return Err("the value is not a change event of Debezium: it has no known op".into()),
     };
+    let is_partial =
+        op.trim_matches('"') == "u" && member(&envelope, "before") == Some(&Datum::Null);
     let values = envelope.into_iter().find(|(name, _)| **name == *side);
     let Some(Datum::Record(values)) = values.map(|(_, values)| parsed(values)) else {
         return Err(format!("the change event has no row in \"{side}\""));
@@ -59,15 +68,50 @@ pub(super) fn row(
             continue;
         }
         if is_placeholder(&value) {
-            return Err(format!("the event lacks \"{name}\"; set REPLICA IDENTITY FULL"));
-        }
-        if let Some(column) = column {
+            if column.is_none_or(|column| column.options.is_key) {
+                return Err(format!("the event lacks \"{name}\"; set REPLICA IDENTITY FULL"));
+            }
+            value = Datum::Text(UNAVAILABLE.into());
+        } else if is_partial
+            && value == Datum::Null
+            && column.is_some_and(|column| lacks_placeholder(&column.column_type))
+        {
+            value = Datum::Text(DOUBTFUL_NULL.into());
+        } else if let Some(column) = column {
             value = for_column(value, &column.column_type, column.options.epoch_unit)
                 .map_err(|remedy| format!("the unit of \"{name}\" is unknown; {remedy}"))?;
         }
         row.push((name, value));
     }
     Ok(Some(row))
+}
+
+/// Returns true if a value in a decoded change event may stand for the one that the row has
+/// already.
+#[must_use]
+pub fn is_unchanged(value: &Datum) -> bool {
+    matches!(value, Datum::Text(text) if [UNAVAILABLE, DOUBTFUL_NULL].contains(&&**text))
+}
+
+/// Returns the value to store for one that [`is_unchanged`], given the row's earlier value.
+/// Returns `None` if that does not decide it.
+#[must_use]
+pub fn resolve_unchanged(value: &Datum, earlier: Option<&Datum>) -> Option<Datum> {
+    if earlier.is_some_and(is_unchanged) {
+        return None;
+    }
+    if matches!(value, Datum::Text(text) if **text == *UNAVAILABLE) {
+        return earlier.cloned();
+    }
+    let was_large = matches!(earlier, Some(Datum::List(items)) if LARGE_ITEMS_MIN <= items.len());
+    (!was_large).then_some(Datum::Null)
+}
+
+/// Returns true for the arrays for which Debezium 3.6 sends null instead of a placeholder.
+fn lacks_placeholder(column: &ColumnType) -> bool {
+    use ColumnType::{BigInt, Bytes, Date, Integer, Json, Text, Uuid};
+    let ColumnType::List(item) = column else { return false };
+    !matches!(**item, BigInt | Bytes | Date | Integer | Json | Text | Uuid)
 }
 
 /// Returns true for the placeholder of an unchanged value, in the form that it has for any type.
@@ -103,7 +147,7 @@ fn for_column(
     unit: Option<EpochUnit>,
 ) -> Result<Datum, &'static str> {
     let has_schema = !matches!(value, Datum::Json(_));
-    if *column == ColumnType::Json {
+    if column.is_json() {
         return Ok(match parsed(value.clone()) {
             Datum::Text(text) if is_json(&text) => Datum::Json(text.to_string().into()),
             _ => value,

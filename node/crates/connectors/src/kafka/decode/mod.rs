@@ -28,6 +28,7 @@ use alluvium_formats::rows::{BATCH_BYTES_MAX, BadRow, Datum, Match, Members, Nam
 use bytes::Bytes;
 
 use self::connect::Wrappers;
+pub use self::debezium::{is_unchanged, resolve_unchanged};
 use self::json::parsed;
 pub use self::registry::Registry;
 use self::registry::Schema;
@@ -52,7 +53,8 @@ pub struct Reading<'a> {
     pub schema: &'a StreamSchema,
     /// The registry, if there is one.
     pub registry: Option<&'a Registry>,
-    /// True if the values are Debezium's change events.
+    /// True if the values are Debezium's change events. The caller then replaces each value that
+    /// [`is_unchanged`].
     pub is_debezium: bool,
     /// True to go on after a bad record.
     pub keeps_going: bool,
@@ -202,7 +204,7 @@ impl<'a> Decoder<'a> {
         let text = std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
         let text = text.ok_or_else(|| Invalid("the key is not text; store it as BYTEA".into()))?;
         // JSON converters put quotes around a string, and other producers do not.
-        let takes_json = column.column_type == ColumnType::Json || text.starts_with('"');
+        let takes_json = column.column_type.is_json() || text.starts_with('"');
         Ok(if takes_json && is_json(text) { datum } else { Datum::Text(text.into()) })
     }
 

@@ -63,6 +63,9 @@ fn changed(of: T, mut schema: Value, value: &Value) -> std::result::Result<Value
     let record = Record { value: Some(event.to_string().into()), ..Record::default() };
     let mut found = decoded(&table, true, record);
     let row = found.rows.pop().ok_or_else(|| found.bad[0].reason.clone())?;
+    if matches!(&row, Datum::Record(row) if row.iter().any(|(_, value)| is_unchanged(value))) {
+        return Err("unchanged".into());
+    }
     Ok(stored(&table, row)?["v"].take())
 }
 
@@ -165,7 +168,7 @@ fn a_debezium_time_with_a_doubtful_unit_is_refused() {
 }
 
 #[test]
-fn the_placeholder_of_an_unchanged_value_is_never_stored() {
+fn the_placeholder_of_an_unchanged_value_is_recognized_in_every_type() {
     let encoded = "X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==";
     for (of, value) in [
         (T::Text, json!(MARK)),
@@ -179,7 +182,7 @@ fn the_placeholder_of_an_unchanged_value_is_never_stored() {
         (T::Json, json!({MARK: MARK}).to_string().into()),
     ] {
         for schema in [Value::Null, json!({"type": "bytes", "items": {"type": "bytes"}})] {
-            assert!(changed(of.clone(), schema, &value).unwrap_err().contains("lacks \"v\""));
+            assert_eq!(changed(of.clone(), schema, &value).unwrap_err(), "unchanged");
         }
     }
     assert!(changed(list(T::Text), Value::Null, &json!([MARK, "more"])).is_ok());

@@ -3,14 +3,14 @@
 //! Layout, in the notation of [`crate::codec`]:
 //!
 //! ```text
-//! access: role count u32   | each, in name order: name text | login flag | optional verifiers
+//! access: role count u32   | each, in name order: name text | login flag | verifiers
 //!                          | member of: texts
 //!         grant count u32  | each: role text | object | privileges
 //!         owner count u32  | each: table text | role text
 //!         policy count u32 | each: table text | name text | roles: texts | condition text
-//! verifiers:  iterations u32 | salt bytes | stored key 32 bytes | server key 32 bytes
-//!             | argon2 text
-//! object:     u8: 0 the cluster, 1 a table: name text, 2 a schema: name text
+//! verifiers:  u8: 0 none, 1: iterations u32 | salt bytes | stored key 32 bytes
+//!             | server key 32 bytes | argon2 text, 2: the same | both keys of SHA-512, 64 bytes
+//! object:     u8: 0 the cluster, 1 a table: name text, 2 a schema: name text, 3 a consumer: text
 //! privileges: list of u8: 1 select, 2 insert, 3 create, 4 operate, 5 admin, 6 append, 7 update,
 //!             8 delete
 //! granted:    u8: 1 privileges | objects: list; 2 roles: texts
@@ -35,7 +35,7 @@ use std::collections::BTreeSet;
 
 use super::quotas::{decode_changes, encode_changes};
 use super::verifiers::{
-    ARGON2_BYTES_MAX, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX, Verifiers,
+    ARGON2_BYTES_MAX, ITERATIONS_MAX, ITERATIONS_MIN, SALT_BYTES_MAX, Sha512Keys, Verifiers,
 };
 use super::{
     ADMIN, Access, AccessCommand, CONDITION_BYTES_MAX, Granted, OPERATOR, Object, Policy,
@@ -51,6 +51,10 @@ const PAIR_BYTES_MIN: usize = 8;
 const OBJECT_CLUSTER: u8 = 0;
 const OBJECT_TABLE: u8 = 1;
 const OBJECT_SCHEMA: u8 = 2;
+const OBJECT_CONSUMER: u8 = 3;
+const VERIFIERS_NONE: u8 = 0;
+const VERIFIERS_SHA256: u8 = 1;
+const VERIFIERS_SHA512: u8 = 2;
 const GRANTED_PRIVILEGES: u8 = 1;
 const GRANTED_ROLES: u8 = 2;
 
@@ -213,7 +217,7 @@ fn check(access: &Access, is_table: &dyn Fn(&str) -> bool) -> Result<(), Malform
     let granted = access.grants.keys().filter_map(|(_, object)| match object {
         Object::Table(name) => Some(name.clone()),
         Object::Schema(name) => Some(schema_key(name)),
-        Object::Cluster => None,
+        Object::Cluster | Object::Consumer(_) => None,
     });
     let with_policies = access.policies.keys().map(|(table, _)| table);
     let mut tables = granted.chain(access.owners.keys().chain(with_policies).cloned());
@@ -374,19 +378,27 @@ fn decode_granted(reader: &mut Reader<'_>) -> Result<Granted, Malformed> {
 }
 
 fn encode_verifiers(writer: &mut Writer, verifiers: Option<&Verifiers>) {
-    writer.flag(verifiers.is_some());
-    let Some(verifiers) = verifiers else { return };
+    let Some(verifiers) = verifiers else { return writer.u8(VERIFIERS_NONE) };
+    writer.u8(if verifiers.sha512.is_some() { VERIFIERS_SHA512 } else { VERIFIERS_SHA256 });
     writer.u32(verifiers.iterations);
     writer.bytes(&verifiers.salt);
     writer.raw(&verifiers.stored_key);
     writer.raw(&verifiers.server_key);
     writer.text(&verifiers.argon2);
+    if let Some(keys) = &verifiers.sha512 {
+        writer.raw(&keys.stored_key);
+        writer.raw(&keys.server_key);
+    }
 }
 
 fn decode_verifiers(reader: &mut Reader<'_>) -> Result<Option<Verifiers>, Malformed> {
-    if !reader.flag()? {
-        return Ok(None);
-    }
+    let at = reader.position();
+    let has_sha512 = match reader.u8()? {
+        VERIFIERS_NONE => return Ok(None),
+        VERIFIERS_SHA256 => false,
+        VERIFIERS_SHA512 => true,
+        found => return unknown("kind of verifiers", found, at),
+    };
     let iterations = reader.u32()?;
     let salt = reader.bytes()?.to_vec();
     let (stored_key, server_key) = (key(reader)?, key(reader)?);
@@ -397,7 +409,11 @@ fn decode_verifiers(reader: &mut Reader<'_>) -> Result<Option<Verifiers>, Malfor
     if !is_sound {
         return Err(Malformed::inconsistent("the verifiers of a password are out of bounds"));
     }
-    Ok(Some(Verifiers { iterations, salt, stored_key, server_key, argon2 }))
+    let mut sha512 = None;
+    if has_sha512 {
+        sha512 = Some(Box::new(Sha512Keys { stored_key: key(reader)?, server_key: key(reader)? }));
+    }
+    Ok(Some(Verifiers { iterations, salt, stored_key, server_key, argon2, sha512 }))
 }
 
 fn key<const N: usize>(reader: &mut Reader<'_>) -> Result<[u8; N], Malformed> {
@@ -408,6 +424,10 @@ fn key<const N: usize>(reader: &mut Reader<'_>) -> Result<[u8; N], Malformed> {
 fn encode_object(writer: &mut Writer, object: &Object) {
     match object {
         Object::Cluster => writer.u8(OBJECT_CLUSTER),
+        Object::Consumer(name) => {
+            writer.u8(OBJECT_CONSUMER);
+            writer.text(name);
+        }
         Object::Schema(name) => {
             writer.u8(OBJECT_SCHEMA);
             writer.text(name);
@@ -423,6 +443,7 @@ fn decode_object(reader: &mut Reader<'_>) -> Result<Object, Malformed> {
     let at = reader.position();
     match reader.u8()? {
         OBJECT_CLUSTER => Ok(Object::Cluster),
+        OBJECT_CONSUMER => Ok(Object::Consumer(reader.text()?.to_owned())),
         OBJECT_SCHEMA => Ok(Object::Schema(reader.text()?.to_owned())),
         OBJECT_TABLE => Ok(Object::Table(reader.text()?.to_owned())),
         found => unknown("kind of object", found, at),
@@ -525,4 +546,26 @@ fn role_name(reader: &mut Reader<'_>) -> Result<String, Malformed> {
 
 fn unknown<T>(what: &'static str, found: u8, at: usize) -> Result<T, Malformed> {
     Err(Malformed::Unknown { what, found: u64::from(found), at })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_of_sha512_and_consumers_keep_their_encodings() {
+        let start = b"\x02\0\x10\0\0\x01\0\0\0s";
+        let object = b"\x03\x03\0\0\0o/g";
+        let stored = [&start[..], &[1; 64], &[0; 4], &[2; 64], &[3; 64], object].concat();
+        let reader = &mut Reader::new(&stored);
+        let verifiers = decode_verifiers(reader).unwrap().unwrap();
+        assert_eq!(verifiers.sha512.as_ref().unwrap().server_key, [3; 64]);
+        let object = decode_object(reader).unwrap();
+        assert_eq!(object, Object::Consumer("o/g".into()));
+
+        let mut writer = Writer::new();
+        encode_verifiers(&mut writer, Some(&verifiers));
+        encode_object(&mut writer, &object);
+        assert_eq!(writer.finish(), stored);
+    }
 }

@@ -105,6 +105,25 @@ impl AccessCommand {
         }
     }
 
+    /// Returns the command's name if it requires [`crate::meta::version::KAFKA_ACCESS`].
+    pub(in crate::meta) fn needs_kafka_access(&self) -> Option<&'static str> {
+        match self {
+            AccessCommand::CreateRole { verifiers: Some(verifiers), .. }
+            | AccessCommand::AlterRole { verifiers: Some(verifiers), .. }
+                if verifiers.sha512.is_some() =>
+            {
+                Some("set a password for SCRAM-SHA-512")
+            }
+            AccessCommand::Grant { granted: Granted::Privileges(_, objects), .. }
+            | AccessCommand::Revoke { granted: Granted::Privileges(_, objects), .. }
+                if objects.iter().any(|object| matches!(object, Object::Consumer(_))) =>
+            {
+                Some("change access to a consumer")
+            }
+            _ => None,
+        }
+    }
+
     /// Returns true if the command grants or revokes a privilege on a schema.
     pub(in crate::meta) fn names_schema(&self) -> bool {
         let (AccessCommand::Grant { granted, .. } | AccessCommand::Revoke { granted, .. }) = self

@@ -1,5 +1,5 @@
-//! Authorization. All protocols use these pure functions and those of [`super::policy`], and no
-//! other code decides access.
+//! Authorization. All protocols use these pure functions and those of [`super::policy`] and
+//! [`super::consumers`], and no other code decides access.
 //!
 //! Access is denied unless one of these rules allows it:
 //!
@@ -86,7 +86,7 @@ pub fn allows(
         Object::Schema(schema) => {
             access.owner(&schema_key(schema)).is_some_and(|owner| roles.contains(owner))
         }
-        Object::Cluster => false,
+        Object::Cluster | Object::Consumer(_) => false,
     };
     let is_operating = privilege == Privilege::Operate && roles.contains(OPERATOR);
     let is_granted = has_grant(access, &roles, privilege, object);
@@ -116,7 +116,7 @@ pub fn owns(access: &Access, role: &str, table: &str) -> Result<(), Refused> {
 fn is_audit(object: &Object) -> bool {
     match object {
         Object::Table(table) => table == AUDIT,
-        Object::Cluster | Object::Schema(_) => false,
+        Object::Cluster | Object::Schema(_) | Object::Consumer(_) => false,
     }
 }
 

@@ -17,6 +17,7 @@
 pub mod caller;
 mod codec;
 mod command;
+pub mod consumers;
 pub mod decide;
 pub mod policy;
 mod quotas;
@@ -35,7 +36,9 @@ pub(super) use codec::{
 pub use command::{AccessCommand, Granted, InvalidAccess};
 pub use policy::{Policy, PolicyClauses, RowCommand, RowsVisible};
 pub use quotas::{Quota, QuotaChanges, RateLimiter};
-pub use verifiers::{ITERATIONS_MAX, ITERATIONS_MIN, KEY_BYTES, SALT_BYTES_MAX, Verifiers};
+pub use verifiers::{
+    ITERATIONS_MAX, ITERATIONS_MIN, KEY_BYTES, SALT_BYTES_MAX, Sha512Keys, Verifiers,
+};
 
 /// The built-in superuser role.
 pub const ADMIN: &str = "admin";
@@ -144,6 +147,8 @@ pub enum Object {
     Table(String),
     /// A created schema, by its name.
     Schema(String),
+    /// A named consumer or consumer group, as `owner/name`. Neither need exist.
+    Consumer(String),
 }
 
 impl fmt::Display for Object {
@@ -151,6 +156,7 @@ impl fmt::Display for Object {
         match self {
             Object::Cluster => f.write_str("the cluster"),
             Object::Schema(name) => write!(f, "schema \"{name}\""),
+            Object::Consumer(name) => write!(f, "consumer \"{name}\""),
             Object::Table(name) => write!(f, "\"{name}\""),
         }
     }
@@ -245,6 +251,13 @@ impl Access {
             || self.policies.values().any(|policy| policy.clauses.is_some())
     }
 
+    /// Returns true if a grant or password requires [`crate::meta::version::KAFKA_ACCESS`].
+    pub(super) fn uses_kafka_access(&self) -> bool {
+        let mut passwords = self.roles.values().filter_map(|role| role.verifiers.as_ref());
+        passwords.any(|verifiers| verifiers.sha512.is_some())
+            || self.grants.keys().any(|(_, object)| matches!(object, Object::Consumer(_)))
+    }
+
     /// Returns the state that results from applying a command.
     pub(super) fn execute(
         &self,
@@ -276,7 +289,7 @@ impl Access {
         self.policies.retain(|(of, _), _| of != table);
         self.grants.retain(|(_, object), _| match object {
             Object::Table(name) => name != table,
-            Object::Cluster | Object::Schema(_) => true,
+            Object::Cluster | Object::Schema(_) | Object::Consumer(_) => true,
         });
     }
 
@@ -484,7 +497,7 @@ impl Access {
                     match object {
                         Object::Table(name) => check_table(name, is_table)?,
                         Object::Schema(name) => check_table(&schema_key(name), is_table)?,
-                        Object::Cluster => {}
+                        Object::Cluster | Object::Consumer(_) => {}
                     }
                 }
                 Ok(())
@@ -546,6 +559,7 @@ pub(super) fn check_privileges(
         Object::Table(_) => privilege.is_of_tables(),
         Object::Cluster => !privilege.is_of_tables(),
         Object::Schema(_) => privilege == Privilege::Create,
+        Object::Consumer(_) => [Privilege::Select, consumers::USAGE].contains(&privilege),
     };
     match privileges.iter().find(|privilege| !applies(**privilege)) {
         None => Ok(()),

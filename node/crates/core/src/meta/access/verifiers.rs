@@ -32,6 +32,17 @@ pub struct Verifiers {
     pub server_key: [u8; KEY_BYTES],
     /// The argon2id hash with its salt and parameters, as PHC text.
     pub argon2: String,
+    /// The keys of SCRAM-SHA-512, unless the password was set before cluster version 11.
+    pub sha512: Option<Box<Sha512Keys>>,
+}
+
+/// The keys of SCRAM-SHA-512, which has the same salt and iteration count as SCRAM-SHA-256.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Sha512Keys {
+    /// SCRAM's `StoredKey`.
+    pub stored_key: [u8; 64],
+    /// SCRAM's `ServerKey`.
+    pub server_key: [u8; 64],
 }
 
 impl fmt::Debug for Verifiers {

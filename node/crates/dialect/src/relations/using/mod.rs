@@ -4,6 +4,8 @@
 //! whichever side is present. DataFusion picks either side's column instead. This module writes the
 //! join with `ON`, and spells out `*` and each unqualified use of a merged column.
 
+mod completion;
+mod outer_columns;
 mod scope;
 mod select_list;
 
@@ -26,12 +28,16 @@ use self::scope::{Names, Scope, Table, first_of};
 use super::syntax::{self, Flow, binary, flow, last_name, quoted, refuse, walk};
 use super::system_time;
 
+pub use self::completion::PrimaryKeys;
+pub(crate) use self::completion::complete;
+pub(crate) use self::outer_columns::qualify_outer_columns;
+
 /// Rewrites the `USING` and `NATURAL` joins of a statement.
 pub(super) fn rewrite(statement: &mut Statement, state: &SessionState) -> Result<()> {
     if statement.edit(&mut FindUsing).is_continue() {
         return Ok(());
     }
-    Resolver { state, ctes: Vec::new(), scopes: Vec::new(), depth: 0, unnamed: 0 }.exprs(statement)
+    Resolver::new(state, None).exprs(statement)
 }
 
 /// Stops at the first join that merges columns.
@@ -74,6 +80,10 @@ struct Resolver<'a> {
     depth: usize,
     /// The number of tables that were given a name.
     unnamed: usize,
+    /// The number of [completions](completion) so far, or `None` if there are to be none.
+    completions: Option<usize>,
+    /// True if an [outer column](outer_columns) has got a schema.
+    has_qualified: bool,
 }
 
 impl VisitorMut for Resolver<'_> {
@@ -93,18 +103,34 @@ impl VisitorMut for Resolver<'_> {
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> Flow {
+        if let (0, Expr::CompoundIdentifier(path)) = (self.depth, &mut *expr) {
+            self.qualify(path);
+        }
         let (0, Expr::Identifier(name)) = (self.depth, &*expr) else { return Flow::Continue(()) };
         let name = folded(name);
         match self.scopes.iter().rev().find_map(|scope| scope.find(&name).transpose()) {
             Some(Ok(Some(value))) => *expr = value,
             Some(Err(error)) => return Flow::Break(error),
-            Some(Ok(None)) | None => {}
+            Some(Ok(None)) => {}
+            None => self.complete_row(expr, &name),
         }
         Flow::Continue(())
     }
 }
 
 impl Resolver<'_> {
+    fn new(state: &SessionState, completions: Option<usize>) -> Resolver<'_> {
+        Resolver {
+            state,
+            ctes: Vec::new(),
+            scopes: Vec::new(),
+            depth: 0,
+            unnamed: 0,
+            completions,
+            has_qualified: false,
+        }
+    }
+
     fn exprs(&mut self, tree: &mut impl Edit) -> Result<()> {
         walk(tree, self)
     }
@@ -133,6 +159,9 @@ impl Resolver<'_> {
         }
         let names = self.body(&mut query.body, query.order_by.as_mut())?;
         self.exprs(&mut query.limit_clause)?;
+        if let Some(count) = &mut self.completions {
+            *count += usize::from(completion::sort_after_unnest(query));
+        }
         self.ctes.truncate(outer_ctes);
         Ok(names)
     }
@@ -159,7 +188,7 @@ impl Resolver<'_> {
         }
     }
 
-    fn select(&mut self, select: &mut Select, order: Option<&mut OrderBy>) -> Result<Names> {
+    fn select(&mut self, select: &mut Select, mut order: Option<&mut OrderBy>) -> Result<Names> {
         let needs_names = select.from.iter_mut().any(merges);
         let mut scope = Scope::default();
         for table in &mut select.from {
@@ -178,12 +207,13 @@ impl Resolver<'_> {
             if let Some(Distinct::On(keys)) = &mut select.distinct {
                 keys.iter_mut().try_for_each(|key| this.sort_key(key, &select.projection))?;
             }
-            if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = order {
+            if let Some(OrderBy { kind: OrderByKind::Expressions(keys), .. }) = &mut order {
                 keys.iter_mut()
                     .try_for_each(|key| this.sort_key(&mut key.expr, &select.projection))?;
             }
             Ok::<_, DataFusionError>(())
         })?;
+        self.complete_select(select, order.as_deref(), &scope);
         Ok(select_list::names(&select.projection, &scope))
     }
 
@@ -226,6 +256,12 @@ impl Resolver<'_> {
         let shows_right = !matches!(operator, LeftSemi(_) | LeftAnti(_));
         let prefers_right = !shows_left || matches!(operator, Right(_) | RightOuter(_));
         let is_full = matches!(operator, FullOuter(_));
+        if is_full || prefers_right {
+            left.set_optional();
+        }
+        if is_full || matches!(operator, JoinOperator::Left(_) | JoinOperator::LeftOuter(_)) {
+            right.set_optional();
+        }
         let mut joined = Scope::default();
         if let Some(constraint) = syntax::constraint(operator) {
             let marker = system_time::take_marker(constraint);
@@ -298,6 +334,8 @@ impl Resolver<'_> {
             self.unnamed += 1;
             *alias = Some(syntax::alias(quoted(&format!("table#{}", self.unnamed)), Vec::new()));
         }
+        let key =
+            name.as_deref().map(|name| self.primary_key(name, alias.as_ref())).unwrap_or_default();
         let qualifier: Vec<Ident> = match (&*alias, name) {
             (Some(alias), _) => vec![alias.name.clone()],
             (None, Some(name)) => {
@@ -306,7 +344,14 @@ impl Resolver<'_> {
             (None, None) => Vec::new(),
         };
         let names = renamed(names, alias.as_ref());
-        Ok(Scope::of(Table { qualifier, names, is_stream, merged: Vec::new() }))
+        Ok(Scope::of(Table {
+            qualifier,
+            names,
+            is_stream,
+            merged: Vec::new(),
+            key,
+            is_optional: false,
+        }))
     }
 
     /// Returns the columns of a CTE or a table, and whether they include a stream's hidden ones.

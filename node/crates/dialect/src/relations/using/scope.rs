@@ -30,6 +30,10 @@ pub(super) struct Table {
     /// True if the table has the hidden columns of a stream.
     pub(super) is_stream: bool,
     pub(super) merged: Vec<String>,
+    /// The columns of the primary key, if there is one.
+    pub(super) key: Vec<String>,
+    /// True if an outer join may have no row of the table.
+    pub(super) is_optional: bool,
 }
 
 impl Table {
@@ -41,7 +45,16 @@ impl Table {
         self.is_stream && HIDDEN_COLUMNS.contains(&name)
     }
 
-    fn column(&self, name: &str) -> Expr {
+    /// Returns the known names among the columns of `table.*`.
+    pub(super) fn shown(&self) -> impl Iterator<Item = &String> {
+        self.names.iter().flatten().filter(|name| !self.is_hidden(name))
+    }
+
+    pub(super) fn is_named(&self, name: &str) -> bool {
+        self.qualifier.last().is_some_and(|last| folded(last) == name)
+    }
+
+    pub(super) fn column(&self, name: &str) -> Expr {
         Expr::CompoundIdentifier([self.qualifier.as_slice(), &[quoted(name)]].concat())
     }
 
@@ -83,6 +96,21 @@ impl Scope {
     pub(super) fn append(&mut self, other: Scope) {
         self.parts.extend(other.parts);
         self.has_using |= other.has_using;
+    }
+
+    pub(super) fn tables(&self) -> impl Iterator<Item = &Table> {
+        self.parts
+            .iter()
+            .filter_map(|part| if let Part::Table(table) = part { Some(table) } else { None })
+    }
+
+    /// Records that the tables are on the nullable side of an outer join.
+    pub(super) fn set_optional(&mut self) {
+        for part in &mut self.parts {
+            if let Part::Table(table) = part {
+                table.is_optional = true;
+            }
+        }
     }
 
     /// Adds a merged column at the end.

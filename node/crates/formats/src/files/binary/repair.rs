@@ -168,7 +168,7 @@ fn number_texts(array: &ArrayRef) -> Result<StringArray, ArrowError> {
 /// scalars in lists and write nested values in a syntax that is not JSON.
 fn is_left_to_conform(found: &DataType, wanted: &Field) -> bool {
     let target = wanted.data_type();
-    let is_json = column_type_of_field(wanted) == Some(ColumnType::Json);
+    let is_json = column_type_of_field(wanted).as_ref().is_some_and(ColumnType::is_json);
     found.is_string()
         || found.is_numeric() && (target.is_numeric() || target.is_temporal())
         || found.is_nested() && is_json

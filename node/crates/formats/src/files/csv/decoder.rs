@@ -104,7 +104,7 @@ impl CsvDecoder {
             ColumnType::Text if column.nullable => parse_cells(texts, column, style),
             ColumnType::Text => parse_cells(texts.map(|text| text.or(Some(""))), column, style),
             // The word `null` is a JSON value.
-            ColumnType::Json => {
+            ColumnType::Json | ColumnType::Jsonb => {
                 let values = self.table.values(source).zip(texts);
                 let values =
                     values.map(|(value, text)| value.or(text.filter(|&text| text == "null")));

@@ -144,6 +144,7 @@ fn timestamp_type(column: &Column) -> Result<ColumnType, InvalidStream> {
         | ColumnType::Time
         | ColumnType::Interval
         | ColumnType::Json
+        | ColumnType::Jsonb
         | ColumnType::Uuid
         | ColumnType::List(_)
         | ColumnType::Struct(_) => Err(InvalidStream::EventTime {

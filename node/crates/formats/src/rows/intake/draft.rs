@@ -4,9 +4,11 @@ use std::sync::Arc;
 
 use alluvium_core::schema::table::{DELETED, REPLACES, SNAPSHOT};
 use alluvium_core::schema::{Column, StreamSchema};
-use arrow::array::{Array as _, ArrayRef, AsArray as _, BooleanArray, RecordBatch, StringArray};
+use arrow::array::{
+    Array as _, ArrayRef, AsArray as _, BooleanArray, RecordBatch, StringArray, UInt32Array,
+};
 use arrow::compute::kernels::zip::zip;
-use arrow::compute::{and, filter, filter_record_batch, is_null};
+use arrow::compute::{and, filter, filter_record_batch, is_null, take};
 use arrow::datatypes::{Schema, SchemaRef};
 use arrow::error::ArrowError;
 
@@ -119,6 +121,11 @@ impl Draft<'_> {
         self.check_change_columns(intake.schema)?;
         self.check_nulls(intake.schema, is_final)?;
         self.check_items(intake.schema)?;
+        if let Some(compute) = intake.compute {
+            self.apply(|rows| {
+                compute.check(rows).map_err(|reason| InvalidRows::Row { row: 0, reason })
+            })?;
+        }
         let bytes = own_bytes(&self.batch);
         if UNPACKED_BYTES_MAX <= bytes {
             return Err(InvalidRows::TooManyUnpackedBytes { bytes: bytes as u64 });
@@ -141,11 +148,19 @@ impl Draft<'_> {
             if !has_default(&columns[index]) || rows.true_count() == 0 {
                 continue;
             }
-            let defaults = budget.evaluate(compute, columns, index, &self.batch)?;
-            let values = match rows.true_count() == rows.len() {
-                true => defaults,
-                false => zip(&rows, &defaults, self.batch.column(index)).map_err(failed)?,
-            };
+            // A default reads no column. One that draws from a sequence must skip no value.
+            let needed = self.batch.slice(0, rows.true_count());
+            let mut values = budget.evaluate(compute, columns, index, &needed)?;
+            if values.len() < rows.len() {
+                let mut places = 0..;
+                let places: UInt32Array = rows
+                    .values()
+                    .iter()
+                    .map(|is_omitted| is_omitted.then(|| places.next())?)
+                    .collect();
+                let defaults = take(&values, &places, None).map_err(failed)?;
+                values = zip(&rows, &defaults, self.batch.column(index)).map_err(failed)?;
+            }
             self.replace(index, values)?;
         }
         Ok(())
@@ -257,7 +272,7 @@ impl Budget {
             Ok::<_, InvalidRows>((values, bytes))
         };
         // A sample finds most results that are far too large before they are computed.
-        if BLOCK_ROWS < rows.num_rows() {
+        if BLOCK_ROWS < rows.num_rows() && !columns[index].draws() {
             let (_, bytes) = evaluate(&rows.slice(0, BLOCK_ROWS))?;
             let estimate = bytes.saturating_mul(rows.num_rows() / BLOCK_ROWS);
             if ESTIMATED_BYTES_MAX < estimate {

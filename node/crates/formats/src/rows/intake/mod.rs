@@ -10,6 +10,7 @@ mod json;
 mod new_columns;
 mod rejects;
 
+use alluvium_core::schema::constraint::Constraint;
 use alluvium_core::schema::{Column, Computed, StreamSchema, UnknownFields};
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch};
 
@@ -25,6 +26,17 @@ pub trait Compute: Send + Sync + std::fmt::Debug {
     /// Returns the value of the expression of column number `column` for each of `rows`, which
     /// have the stream's columns in their log types. The error is the reason of the failure.
     fn evaluate(&self, column: usize, rows: &RecordBatch) -> Result<ArrayRef, String>;
+
+    /// Fails with the reason if one of `rows` violates a check constraint.
+    fn check(&self, rows: &RecordBatch) -> Result<(), String> {
+        let _ = rows;
+        Ok(())
+    }
+
+    /// Returns true if an evaluation has failed for a reason that a retry may not meet.
+    fn was_unavailable(&self) -> bool {
+        false
+    }
 }
 
 /// The result of applying a stream's input rules.
@@ -63,6 +75,7 @@ pub fn is_direct(schema: &StreamSchema) -> bool {
     matches!(input.unknown_fields, UnknownFields::Refuse | UnknownFields::Ignore)
         && input.dead_letters.is_none()
         && !schema.is_table()
+        && !schema.constraints().iter().any(Constraint::is_enforced)
         && schema.columns().iter().all(|column| column.options.computed.is_none())
 }
 

@@ -10,7 +10,9 @@ use arrow::datatypes::{DataType, FieldRef, Fields};
 use super::object::Object;
 use super::scan::{Scanner, check_value};
 use crate::columns::log_type;
+use crate::jsonb;
 use crate::rows::array::{array_items, has_bounds};
+use crate::rows::cast::is_padded_key;
 use crate::rows::datum::Datum;
 use crate::rows::style::ValueStyle;
 use crate::rows::value_error::{ValueError, ValueErrorKind};
@@ -19,8 +21,12 @@ use crate::rows::values::{Values, clip};
 /// A parser and array builder for one column.
 pub(in crate::rows) enum ColumnReader {
     Scalar(Values),
+    /// Text that is stored without the spaces at its end.
+    Padded(Values),
     /// Any JSON value, stored as text.
     Json(Values),
+    /// Any JSON value, stored in its normal form.
+    Jsonb(Values),
     List {
         field: FieldRef,
         offsets: Vec<i32>,
@@ -37,7 +43,10 @@ pub(in crate::rows) enum ColumnReader {
 impl ColumnReader {
     /// Creates a reader for about `capacity` values of a column.
     pub fn new(column: &Column, capacity: usize) -> ColumnReader {
-        ColumnReader::of_type(&column.column_type, column.options.epoch_unit, capacity)
+        match ColumnReader::of_type(&column.column_type, column.options.epoch_unit, capacity) {
+            ColumnReader::Scalar(values) if is_padded_key(column) => ColumnReader::Padded(values),
+            other => other,
+        }
     }
 
     /// Creates a reader for values of a type, with `unit` for numbers that are given as times.
@@ -60,9 +69,12 @@ impl ColumnReader {
             (column_type, _) => {
                 let values = Values::new(column_type, unit, capacity)
                     .expect("lists and structs are handled above");
-                match *column_type == ColumnType::Json {
-                    true => ColumnReader::Json(values),
-                    false => ColumnReader::Scalar(values),
+                if *column_type == ColumnType::Jsonb {
+                    ColumnReader::Jsonb(values)
+                } else if *column_type == ColumnType::Json {
+                    ColumnReader::Json(values)
+                } else {
+                    ColumnReader::Scalar(values)
                 }
             }
         }
@@ -71,7 +83,10 @@ impl ColumnReader {
     /// Appends a null.
     pub fn push_null(&mut self) {
         match self {
-            ColumnReader::Scalar(values) | ColumnReader::Json(values) => values.push_null(),
+            ColumnReader::Scalar(values)
+            | ColumnReader::Json(values)
+            | ColumnReader::Jsonb(values)
+            | ColumnReader::Padded(values) => values.push_null(),
             ColumnReader::List { offsets, nulls, .. } => {
                 offsets.push(offsets[offsets.len() - 1]);
                 nulls.append_null();
@@ -87,7 +102,13 @@ impl ColumnReader {
     #[inline]
     pub fn read(&mut self, scanner: &mut Scanner<'_>) -> Result<(), Box<ValueError>> {
         match self {
-            ColumnReader::Scalar(values) => read_scalar(values, scanner),
+            ColumnReader::Padded(_) if scanner.peek() == Some(b'"') => {
+                self.read_text(&scanner.string()?, &ValueStyle::STANDARD)
+            }
+            ColumnReader::Scalar(values) | ColumnReader::Padded(values) => {
+                read_scalar(values, scanner)
+            }
+            ColumnReader::Jsonb(values) => push_normalized(values, scanner.value()?),
             ColumnReader::Json(values) => values.push_text(scanner.value()?, &ValueStyle::STANDARD),
             ColumnReader::List { .. } | ColumnReader::Struct { .. }
                 if scanner.peek() == Some(b'"') =>
@@ -144,6 +165,11 @@ impl ColumnReader {
     pub fn read_text(&mut self, text: &str, style: &ValueStyle) -> Result<(), Box<ValueError>> {
         match self {
             ColumnReader::Scalar(values) => values.push_text(text, style),
+            ColumnReader::Padded(values) => values.push_text(text.trim_end_matches(' '), style),
+            ColumnReader::Jsonb(values) => {
+                require_json(text)?;
+                push_normalized(values, text)
+            }
             ColumnReader::Json(values) => {
                 require_json(text)?;
                 values.push_text(text, style)
@@ -199,7 +225,10 @@ impl ColumnReader {
     /// Returns the finished column.
     pub fn finish(&mut self) -> ArrayRef {
         match self {
-            ColumnReader::Scalar(values) | ColumnReader::Json(values) => values.finish(),
+            ColumnReader::Scalar(values)
+            | ColumnReader::Json(values)
+            | ColumnReader::Jsonb(values)
+            | ColumnReader::Padded(values) => values.finish(),
             ColumnReader::List { field, offsets, nulls, items } => {
                 let offsets = OffsetBuffer::new(ScalarBuffer::from(std::mem::take(offsets)));
                 let (field, nulls) = (Arc::clone(field), nulls.finish());
@@ -226,6 +255,11 @@ fn read_scalar(values: &mut Values, scanner: &mut Scanner<'_>) -> Result<(), Box
         Some(b'f') if scanner.take_word("false") => values.push_bool(false),
         Some(_) | None => Err(wrong_kind(scanner, "a single value")),
     }
+}
+
+fn push_normalized(values: &mut Values, text: &str) -> Result<(), Box<ValueError>> {
+    let normal = jsonb::normalize(text).map_err(|error| ValueError::value(0, error.to_string()))?;
+    values.push_text(&normal, &ValueStyle::STANDARD)
 }
 
 fn read_items(items: &mut ColumnReader, scanner: &mut Scanner<'_>) -> Result<i32, Box<ValueError>> {

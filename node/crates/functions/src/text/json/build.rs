@@ -13,7 +13,7 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Fields};
 use datafusion::error::DataFusionError;
 
-use super::value::{Json, quoted};
+use super::value::{parse, quoted};
 use crate::declaration::{Declaration, Subject};
 use crate::scalar::call::{Call, Row};
 use crate::scalar::definition::Definition;
@@ -40,7 +40,7 @@ pub(crate) const FUNCTIONS: &[Definition] = &[
     Definition::new(
         Declaration::public(Subject::JSON, "to_jsonb", "(value) → json", "The value as JSON."),
         &[Any],
-        Kernel::Json(|row| normalized(single(row))),
+        Kernel::Jsonb(|row| normalized(single(row))),
     ),
     Definition::new(
         Declaration::public(
@@ -68,7 +68,7 @@ pub(crate) const FUNCTIONS: &[Definition] = &[
             "(value, …) → json",
             "A JSON array of the arguments.",
         ),
-        Kernel::Json(|row| normalized(array(row))),
+        Kernel::Jsonb(|row| normalized(array(row))),
     ),
     variadic(
         Declaration::public(
@@ -86,7 +86,7 @@ pub(crate) const FUNCTIONS: &[Definition] = &[
             "(key, value, …) → json",
             "A JSON object of the pairs.",
         ),
-        Kernel::Json(|row| normalized(object(row))),
+        Kernel::Jsonb(|row| normalized(object(row))),
     ),
 ];
 
@@ -119,7 +119,7 @@ fn embed(call: &Call) -> Result<ArrayRef, DataFusionError> {
 }
 
 fn normalized(json: Outcome<Cow<'_, str>>) -> Outcome<Cow<'_, str>> {
-    json?.map(|json| Ok(Json::parse(&json)?.to_string().into())).transpose()
+    json?.map(|json| Ok(parse(&json)?.to_string().into())).transpose()
 }
 
 /// Returns an argument as JSON.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use alluvium_sql::error::SqlError;
 
-use super::value::Json;
+use super::value::{Json, parse};
 use crate::declaration::{Declaration, Subject};
 use crate::scalar::call::Row;
 use crate::scalar::definition::Definition;
@@ -19,7 +19,32 @@ pub const AS_JSON: Definition =
 pub const AS_JSONB: Definition = Definition::new(
     Declaration::internal("text_as_jsonb"),
     &[Text],
-    Kernel::Json(|row| change(row, |_| Ok(()))),
+    Kernel::Jsonb(|row| change(row, |_| Ok(()))),
+)
+.hidden();
+/// Like [`AS_JSONB`], for a value that stands for one of a stored column.
+pub const AS_JSONB_COLUMN: Definition = Definition::new(
+    Declaration::internal("text_as_jsonb_column"),
+    &[Text],
+    Kernel::JsonbColumn(|row| change(row, |_| Ok(()))),
+)
+.hidden();
+/// Returns the JSON array of the documents in an SQL array.
+pub const OF_ELEMENTS: Definition =
+    Definition::new(Declaration::internal("json_of_elements"), &[Texts], Kernel::Json(of_elements))
+        .hidden();
+/// The cast to `JSON[]`.
+pub const AS_JSONS: Definition = Definition::new(
+    Declaration::internal("texts_as_json"),
+    &[Texts],
+    Kernel::JsonArray(|row| each(row, |text, _| text.into())),
+)
+.hidden();
+/// The cast to `JSONB[]`.
+pub const AS_JSONBS: Definition = Definition::new(
+    Declaration::internal("texts_as_jsonb"),
+    &[Texts],
+    Kernel::JsonbArray(|row| each(row, |_, json| json.to_string())),
 )
 .hidden();
 /// The operator `@>`.
@@ -63,30 +88,34 @@ pub const EXISTS_ALL: Definition = Definition::new(
 );
 /// The operator `||`.
 pub const CONCAT: Definition =
-    Definition::new(Declaration::internal("jsonb_concat"), &[Text, Text], Kernel::Json(concat));
+    Definition::new(Declaration::internal("jsonb_concat"), &[Text, Text], Kernel::Jsonb(concat));
 /// The operator `-` with a key or an index.
 pub const DELETE: Definition = Definition::new(
     Declaration::internal("jsonb_delete"),
     &[Text, TextOrInteger],
-    Kernel::Json(delete),
+    Kernel::Jsonb(delete),
 );
 /// The operator `-` with an array of keys.
 pub const DELETE_KEYS: Definition = Definition::new(
     Declaration::internal("jsonb_delete_keys"),
     &[Text, Texts],
-    Kernel::Json(delete),
+    Kernel::Jsonb(delete),
 );
 /// The operator `#-`.
 pub const DELETE_PATH: Definition = Definition::new(
     Declaration::internal("jsonb_delete_path"),
     &[Text, Texts],
-    Kernel::Json(delete_path),
+    Kernel::Jsonb(delete_path),
 );
 
 /// The functions of this module.
 pub(crate) const FUNCTIONS: &[Definition] = &[
     AS_JSON,
     AS_JSONB,
+    AS_JSONS,
+    AS_JSONBS,
+    AS_JSONB_COLUMN,
+    OF_ELEMENTS,
     CONTAINS,
     EXISTS,
     EXISTS_ANY,
@@ -103,12 +132,23 @@ pub(crate) const FUNCTIONS: &[Definition] = &[
             "The document without its null fields, at any depth.",
         ),
         &[Text],
-        Kernel::Json(strip_nulls),
+        Kernel::Jsonb(strip_nulls),
     ),
 ];
 
 fn validate(row: Row<'_>) -> Outcome<Cow<'_, str>> {
-    Json::parse(row.text(0)).map(|_| Some(row.text(0).into()))
+    parse(row.text(0)).map(|_| Some(row.text(0).into()))
+}
+
+fn of_elements(row: Row<'_>) -> Outcome<Cow<'_, str>> {
+    let elements = Vec::from_iter(row.texts(0).map(|element| element.unwrap_or("null")));
+    Ok(Some(format!("[{}]", elements.join(",")).into()))
+}
+
+/// Parses the elements of an array, and returns the text that `write` gives each.
+fn each(row: Row<'_>, write: fn(&str, &Json) -> String) -> Outcome<Vec<Option<String>>> {
+    let convert = |text| parse(text).map(|json| write(text, &json));
+    row.texts(0).map(|text| text.map(convert).transpose()).collect::<Result<_, _>>().map(Some)
 }
 
 /// Returns the text of the first argument after a change.
@@ -116,13 +156,13 @@ fn change<'a>(
     row: Row<'a>,
     change: impl FnOnce(&mut Json) -> Result<(), SqlError>,
 ) -> Outcome<Cow<'a, str>> {
-    let mut json = Json::parse(row.text(0))?;
+    let mut json = parse(row.text(0))?;
     change(&mut json)?;
     Ok(Some(json.to_string().into()))
 }
 
 fn contains(row: Row<'_>) -> Outcome<bool> {
-    let (whole, part) = (row.parsed(0, Json::parse)?, row.parsed(1, Json::parse)?);
+    let (whole, part) = (row.parsed(0, parse)?, row.parsed(1, parse)?);
     Ok(Some(match (&*whole, &*part) {
         (_, Json::Array(_) | Json::Object(_)) => includes(&whole, &part),
         // Only at the top does an array contain a bare scalar.
@@ -155,22 +195,22 @@ fn has_key(json: &Json, key: &str) -> bool {
 }
 
 fn exists(row: Row<'_>) -> Outcome<bool> {
-    Ok(Some(has_key(&*row.parsed(0, Json::parse)?, row.text(1))))
+    Ok(Some(has_key(&*row.parsed(0, parse)?, row.text(1))))
 }
 
 fn exists_any(row: Row<'_>) -> Outcome<bool> {
-    let json = row.parsed(0, Json::parse)?;
+    let json = row.parsed(0, parse)?;
     Ok(Some(row.texts(1).flatten().any(|key| has_key(&json, key))))
 }
 
 fn exists_all(row: Row<'_>) -> Outcome<bool> {
-    let json = row.parsed(0, Json::parse)?;
+    let json = row.parsed(0, parse)?;
     Ok(Some(row.texts(1).flatten().all(|key| has_key(&json, key))))
 }
 
 fn concat(row: Row<'_>) -> Outcome<Cow<'_, str>> {
     let elements = |json| if let Json::Array(elements) = json { elements } else { vec![json] };
-    let joined = match (Json::parse(row.text(0))?, Json::parse(row.text(1))?) {
+    let joined = match (parse(row.text(0))?, parse(row.text(1))?) {
         (Json::Object(left), Json::Object(right)) => Json::object([left, right].concat()),
         (left, right) => Json::Array([elements(left), elements(right)].concat()),
     };

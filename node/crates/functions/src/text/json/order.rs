@@ -11,7 +11,7 @@ use bigdecimal::num_bigint::Sign;
 
 use super::build;
 use super::extract::type_name;
-use super::value::{DIGITS_MAX, Json};
+use super::value::{DIGITS_MAX, Json, parse};
 use crate::declaration::Declaration;
 use crate::scalar::call::Row;
 use crate::scalar::definition::Definition;
@@ -41,11 +41,11 @@ fn of_json(row: Row<'_>) -> Outcome<Cow<'_, str>> {
     if row.optional_text(1).is_some_and(|wanted| type_name(text).ok() != Some(wanted)) {
         return Ok(None);
     }
-    Ok(Some(key(&Json::parse(text).unwrap_or_else(|_| Json::String(text.into()))).into()))
+    Ok(Some(key(&parse(text).unwrap_or_else(|_| Json::String(text.into()))).into()))
 }
 
 fn of_value(row: Row<'_>) -> Outcome<Cow<'_, str>> {
-    Ok(Some(key(&Json::parse(&build::argument(row, 0)?)?).into()))
+    Ok(Some(key(&parse(&build::argument(row, 0)?)?).into()))
 }
 
 fn key(json: &Json) -> String {

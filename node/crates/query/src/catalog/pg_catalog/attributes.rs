@@ -1,114 +1,151 @@
 //! The tables that describe columns: `pg_attribute`, `pg_attrdef` and
 //! `information_schema.columns`.
 
-use std::sync::Arc;
+use alluvium_core::schema::{Computed, Identity};
+use alluvium_core::sequence::{self, SequenceOptions};
+use alluvium_formats::postgres::types::{self, PgType};
 
-use alluvium_core::schema::Computed;
-use alluvium_formats::postgres::types::shown;
-use alluvium_sql::error::SqlError;
-use alluvium_sql::names::CATALOG;
-use arrow::array::{ArrayRef, Int16Array, Int32Array, RecordBatch};
+use super::objects::Objects;
+use super::relations::{Column, Kind, Relation};
+use super::sequences;
+use super::values::{Built, Table};
 
-use super::relations::{Column, Relation};
-use super::values::{all_flags, ids, no_texts, same, shorts, words};
-use crate::catalog::system::{Rows, flag, maybe_text, text};
+#[derive(Clone, Copy)]
+pub(super) struct Attribute<'a> {
+    pub relation: &'a Relation,
+    pub number: i16,
+    pub column: &'a Column,
+}
 
-/// Returns all columns, each with its relation and its 1-based position.
-fn columns_of(relations: &[Relation]) -> Vec<(&Relation, usize, &Column)> {
-    let each = relations.iter().flat_map(|relation| {
-        (1..).zip(&relation.columns).map(move |(index, column)| (relation, index, column))
-    });
-    each.collect()
+pub(super) fn all(objects: &Objects) -> impl Iterator<Item = Attribute<'_>> {
+    objects.relations.iter().flat_map(|relation| {
+        relation.numbered().map(move |(number, column)| Attribute { relation, number, column })
+    })
 }
 
 /// Builds `information_schema.columns` with PostgreSQL's type names.
-pub(crate) fn columns(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
-    let all = columns_of(relations);
-    let columns = || all.iter().map(|(.., column)| *column);
-    // Only numerics have a modifier: precision and scale, 16 bits each, plus 4.
-    let digits = |shift: u32| -> ArrayRef {
-        let of = |modifier: i32| (4 <= modifier).then(|| (modifier - 4) >> shift & 0xffff);
-        Arc::new(columns().map(|column| of(column.pg_type.modifier)).collect::<Int32Array>())
-    };
-    Rows::default()
-        .add("table_catalog", words(all.len(), CATALOG))
-        .add("table_schema", text(all.iter().map(|(relation, ..)| relation.schema.clone())))
-        .add("table_name", text(all.iter().map(|(relation, ..)| relation.name.clone())))
-        .add("column_name", text(columns().map(|column| column.name.clone())))
-        .add("ordinal_position", shorts(all.iter().map(|(_, index, _)| *index)))
-        .add("column_default", maybe_text(columns().map(default)))
-        .add("is_nullable", text(columns().map(|it| if it.nullable { "YES" } else { "NO" }.into())))
-        .add("data_type", maybe_text(columns().map(|column| shown(column.pg_type.oid, None))))
-        .add("character_maximum_length", Arc::new(Int32Array::new_null(all.len())))
-        .add("numeric_precision", digits(16))
-        .add("numeric_scale", digits(0))
-        .add(
-            "is_generated",
-            text(columns().map(|it| generation(it).map_or("NEVER", |_| "ALWAYS").into())),
+pub(super) fn columns(objects: &Objects) -> Built {
+    Table::of(all(objects).filter(|row| row.relation.kind != Kind::Index))
+        .constants("table_catalog:t=alluvium")
+        .text("table_schema", |row| &row.relation.schema)
+        .text("table_name", |row| &row.relation.name)
+        .text("column_name", |row| &row.column.name)
+        .short("ordinal_position", |row| row.number)
+        .maybe_text("column_default", |row| row.default(objects))
+        .yes_or_no("is_nullable", |row| row.column.nullable)
+        .text("data_type", |row| {
+            types::by_oid(row.column.pg_type.oid).map_or("ARRAY", |known| known.shown)
+        })
+        .int("character_maximum_length", |row| row.modifier("S"))
+        .int("numeric_precision", |row| row.modifier("N").map(|digits| digits >> 16))
+        .int("numeric_scale", |row| row.modifier("N").map(|digits| digits & 0xffff))
+        .text("is_generated", |row| row.generation().map_or("NEVER", |_| "ALWAYS"))
+        .maybe_text("generation_expression", Attribute::generation)
+        .int("datetime_precision", Attribute::time_precision)
+        .constants("udt_catalog:t=alluvium udt_schema:t=pg_catalog")
+        .maybe_text("udt_name", |row| types::catalog_name(row.column.pg_type.oid))
+        .yes_or_no("is_identity", |row| row.column.identity.is_some())
+        .maybe_text("identity_generation", |row| {
+            Some(if row.column.identity? == Identity::Always { "ALWAYS" } else { "BY DEFAULT" })
+        })
+        .maybe_text("identity_start", |row| Some(row.identity(objects)?.start))
+        .maybe_text("identity_increment", |row| Some(row.identity(objects)?.increment))
+        .maybe_text("identity_maximum", |row| Some(row.identity(objects)?.max))
+        .maybe_text("identity_minimum", |row| Some(row.identity(objects)?.min))
+        .yes_or_no("identity_cycle", |row| {
+            row.identity(objects).is_some_and(|options| options.cycles)
+        })
+        .yes_or_no("is_updatable", |row| row.relation.kind == Kind::Table)
+        .constants(
+            "character_set_name:t collation_name:t domain_schema:t domain_name:t \
+             interval_type:t",
         )
-        .add("generation_expression", maybe_text(columns().map(generation)))
-        .build()
+        .finish()
 }
 
-pub(super) fn attributes(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
-    let all = columns_of(relations);
-    let all_columns = || all.iter();
-    let count = all.len();
-    let oid_of = |oid: u32| i32::try_from(oid).unwrap_or(i32::MAX);
-    let no = || all_flags(count, false);
-    Rows::default()
-        .add("attrelid", ids(all_columns().map(|(relation, ..)| relation.oid)))
-        .add("attname", text(all_columns().map(|(.., column)| column.name.clone())))
-        .add("atttypid", ids(all_columns().map(|(.., column)| oid_of(column.pg_type.oid))))
-        .add("attstattarget", same(count, -1))
-        .add(
-            "attlen",
-            Arc::new(Int16Array::from_iter_values(
-                all_columns().map(|(.., column)| column.pg_type.size),
-            )),
+pub(super) fn attributes(objects: &Objects) -> Built {
+    Table::of(all(objects))
+        .int("attrelid", |row| row.relation.oid)
+        .text("attname", |row| &row.column.name)
+        .int("atttypid", |row| row.column.pg_type.oid.cast_signed())
+        .constants("attstattarget:i=-1")
+        .short("attlen", |row| row.column.pg_type.size)
+        .short("attnum", |row| row.number)
+        .int("attndims", |row| i32::from(types::by_oid(row.column.pg_type.oid).is_none()))
+        .int("atttypmod", |row| row.column.pg_type.modifier)
+        .constants("attbyval:b=f attstorage:t=p attalign:t=i")
+        .flag("attnotnull", |row| !row.column.nullable)
+        .flag("atthasdef", |row| row.column.computed.is_some())
+        .constants("atthasmissing:b=f")
+        .text("attidentity", |row| match row.column.identity {
+            None => "",
+            Some(Identity::Always) => "a",
+            Some(Identity::ByDefault) => "d",
+        })
+        .text("attgenerated", |row| row.generation().map_or("", |_| "s"))
+        .constants(
+            "attcompression:t= attisdropped:b=f attislocal:b=t attinhcount:i=0 \
+             attcollation:o=0 attacl:T attoptions:T attfdwoptions:T attmissingval:t",
         )
-        .add("attnum", shorts(all_columns().map(|(_, index, _)| *index)))
-        .add("attndims", same(count, 0))
-        .add("atttypmod", ids(all_columns().map(|(.., column)| column.pg_type.modifier)))
-        .add("attbyval", no())
-        .add("attstorage", words(count, "p"))
-        .add("attalign", words(count, "i"))
-        .add("attnotnull", flag(all_columns().map(|(.., column)| !column.nullable)))
-        .add("atthasdef", flag(all_columns().map(|(.., column)| column.computed.is_some())))
-        .add("atthasmissing", no())
-        .add("attidentity", words(count, ""))
-        .add(
-            "attgenerated",
-            text(all_columns().map(|(.., it)| generation(it).map_or("", |_| "s").into())),
-        )
-        .add("attcompression", words(count, ""))
-        .add("attisdropped", no())
-        .add("attislocal", all_flags(count, true))
-        .add("attinhcount", same(count, 0))
-        .add("attcollation", same(count, 0))
-        .add("attacl", no_texts(count))
-        .add("attoptions", no_texts(count))
-        .add("attfdwoptions", no_texts(count))
-        .build()
+        .finish()
 }
 
 /// Builds `pg_attrdef`, which holds both defaults and generation expressions.
-pub(super) fn defaults(relations: &[Relation]) -> Result<RecordBatch, SqlError> {
-    let mut all = columns_of(relations);
-    all.retain(|(.., column)| column.computed.is_some());
-    let expressions = all.iter().map(|(.., column)| default(column).or_else(|| generation(column)));
-    Rows::default()
-        .add("oid", ids((1..).take(all.len())))
-        .add("adrelid", ids(all.iter().map(|(relation, ..)| relation.oid)))
-        .add("adnum", shorts(all.iter().map(|(_, index, _)| *index)))
-        .add("adbin", maybe_text(expressions))
-        .build()
+pub(super) fn defaults(objects: &Objects) -> Built {
+    Table::of(all(objects).filter(|row| row.column.computed.is_some()))
+        .int("oid", |row| row.column.default_oid)
+        .int("adrelid", |row| row.relation.oid)
+        .short("adnum", |row| row.number)
+        .maybe_text("adbin", |row| row.default(objects).or_else(|| row.generation()))
+        .finish()
 }
 
-fn default(column: &Column) -> Option<String> {
-    if let Some(Computed::Default(text)) = &column.computed { Some(text.clone()) } else { None }
-}
+impl Attribute<'_> {
+    /// Returns the default as PostgreSQL prints it. Frameworks know a constant by its cast.
+    fn default(self, objects: &Objects) -> Option<String> {
+        let Some(Computed::Default(text)) = &self.column.computed else { return None };
+        if text == "TRUE" || text == "FALSE" {
+            return Some(text.to_lowercase());
+        }
+        let literal = text.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
+        let Some(literal) = literal.filter(|inner| !inner.replace("''", "").contains('\'')) else {
+            let is_visible = |schema: &str| objects.path.iter().any(|listed| listed == schema);
+            return Some(sequence::shown(text, &is_visible));
+        };
+        let oid = self.column.pg_type.oid;
+        Some(match types::by_oid(oid) {
+            Some(known) if known.category == "N" && literal.parse::<u64>().is_ok() => {
+                literal.into()
+            }
+            // A cast to `character` would keep only one letter.
+            Some(known) if known.name == "bpchar" => format!("{text}::bpchar"),
+            Some(_) | None => format!("{text}::{}", types::shown(oid, None)?),
+        })
+    }
 
-fn generation(column: &Column) -> Option<String> {
-    if let Some(Computed::Generated(text)) = &column.computed { Some(text.clone()) } else { None }
+    fn generation(self) -> Option<String> {
+        if let Some(Computed::Generated(text)) = &self.column.computed {
+            Some(text.clone())
+        } else {
+            None
+        }
+    }
+
+    /// Returns the modifier without its offset of 4, if the type has one and is of this category.
+    fn modifier(self, category: &str) -> Option<i32> {
+        let PgType { oid, modifier, .. } = self.column.pg_type;
+        (types::by_oid(oid)?.category == category && 4 <= modifier).then_some(modifier - 4)
+    }
+
+    fn time_precision(self) -> Option<i32> {
+        let PgType { oid, modifier, .. } = self.column.pg_type;
+        let known = types::by_oid(oid).filter(|known| ["D", "T"].contains(&known.category))?;
+        let default = if known.name == "date" { 0 } else { 6 };
+        Some(if modifier < 0 { default } else { modifier })
+    }
+
+    fn identity(self, objects: &Objects) -> Option<&SequenceOptions> {
+        self.column.identity?;
+        Some(&sequences::of_column(objects, self.relation, &self.column.name)?.sequence.options)
+    }
 }

@@ -1,8 +1,8 @@
-//! The functions of `pg_catalog`. Most return the constant that a database without users, indexes
-//! or comments would return. Those that handle names and types compute their result.
+//! The functions of `pg_catalog` that need no [object](super::lookups). Many return a constant.
 
 use std::sync::Arc;
 
+use alluvium_core::routing;
 use alluvium_formats::postgres::types;
 use alluvium_formats::sql::dialect::Sql;
 use alluvium_functions::declaration::{Declaration, Subject};
@@ -23,7 +23,8 @@ use datafusion::logical_expr::{
 };
 use datafusion::sql::sqlparser::parser::Parser;
 
-use super::relations::{PUBLIC_OID, SYSTEM_TABLE_OIDS};
+use super::lookups;
+use super::objects::Objects;
 use super::tables::USER;
 
 const ALWAYS_NULL: &str = "Always null. For tools that read PostgreSQL's catalog.";
@@ -108,11 +109,8 @@ const FUNCTIONS: &[(Declaration, Behavior)] = &[
         ),
         Behavior::Text(Some("UTF8")),
     ),
-    (constant("obj_description", ALWAYS_NULL), Behavior::Text(None)),
-    (constant("col_description", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("acldefault", ALWAYS_NULL), Behavior::Text(None)),
     (constant("shobj_description", ALWAYS_NULL), Behavior::Text(None)),
-    (constant("pg_get_indexdef", ALWAYS_NULL), Behavior::Text(None)),
-    (constant("pg_get_constraintdef", ALWAYS_NULL), Behavior::Text(None)),
     (
         Declaration::public(
             Subject::CATALOG,
@@ -124,12 +122,9 @@ const FUNCTIONS: &[(Declaration, Behavior)] = &[
     ),
     (constant("pg_get_ruledef", ALWAYS_NULL), Behavior::Text(None)),
     (constant("pg_get_triggerdef", ALWAYS_NULL), Behavior::Text(None)),
-    (constant("pg_get_functiondef", ALWAYS_NULL), Behavior::Text(None)),
-    (constant("pg_get_serial_sequence", ALWAYS_NULL), Behavior::Text(None)),
     (constant("pg_get_partkeydef", ALWAYS_NULL), Behavior::Text(None)),
     (constant("pg_get_statisticsobjdef_columns", ALWAYS_NULL), Behavior::Text(None)),
-    (constant("pg_get_function_result", ALWAYS_NULL), Behavior::Text(None)),
-    (constant("pg_get_function_arguments", ALWAYS_NULL), Behavior::Text(None)),
+    (constant("pg_get_function_sqlbody", ALWAYS_NULL), Behavior::Text(None)),
     (constant("pg_tablespace_location", ALWAYS_NULL), Behavior::Text(None)),
     (constant("pg_is_in_recovery", ALWAYS_FALSE), Behavior::Flag(false)),
     (constant("pg_is_other_temp_schema", ALWAYS_FALSE), Behavior::Flag(false)),
@@ -180,11 +175,20 @@ const FUNCTIONS: &[(Declaration, Behavior)] = &[
     (
         Declaration::public(
             Subject::CATALOG,
-            "pg_table_is_visible",
-            "(oid) → boolean",
-            "Whether the relation can be named without its schema.",
+            "pg_typeof",
+            "(value) → text",
+            "The name of a value's type.",
         ),
-        Behavior::IsVisible,
+        Behavior::TypeOf,
+    ),
+    (
+        Declaration::public(
+            Subject::CATALOG,
+            "hashtext",
+            "(text) → integer",
+            "A hash, as for the key of an advisory lock. It differs from PostgreSQL's.",
+        ),
+        Behavior::Hash,
     ),
     (
         Declaration::public(
@@ -228,7 +232,7 @@ const fn constant(name: &'static str, description: &'static str) -> Declaration 
 
 /// Returns the declarations of the functions.
 pub(crate) fn declarations() -> impl Iterator<Item = Declaration> {
-    FUNCTIONS.iter().map(|(declaration, _)| *declaration)
+    FUNCTIONS.iter().map(|(declaration, _)| *declaration).chain(lookups::declarations())
 }
 
 /// Registers the functions, replacing DataFusion's `version`.
@@ -241,7 +245,7 @@ pub(crate) fn register(state: &mut SessionState) -> Result<()> {
         let function = Function { name: declaration.name, behavior, signature };
         state.register_udf(Arc::new(ScalarUDF::new_from_impl(function)))?;
     }
-    Ok(())
+    lookups::register(state, Objects::default())
 }
 
 const VERSION: &str = concat!("PostgreSQL 15.0 (Alluvium ", env!("CARGO_PKG_VERSION"), ")");
@@ -264,8 +268,10 @@ enum Behavior {
     Flag(bool),
     /// Returns a constant integer.
     Number(Option<i32>),
-    /// Returns true if a relation can be named without its schema.
-    IsVisible,
+    /// Names the type of its argument.
+    TypeOf,
+    /// Hashes a text.
+    Hash,
     /// Formats a type, given its OID and modifier.
     TypeName,
     /// Looks up a type's OID by name.
@@ -298,17 +304,22 @@ impl ScalarUDFImpl for Function {
             Behavior::Text(_)
             | Behavior::Expression
             | Behavior::TypeName
+            | Behavior::TypeOf
             | Behavior::Setting
             | Behavior::PrettySize
             | Behavior::QuotedName => DataType::Utf8,
-            Behavior::Flag(_) | Behavior::IsVisible => DataType::Boolean,
-            Behavior::Number(_) | Behavior::TypeOid => DataType::Int32,
+            Behavior::Flag(_) => DataType::Boolean,
+            Behavior::Number(_) | Behavior::TypeOid | Behavior::Hash => DataType::Int32,
             Behavior::LastIndex => DataType::Int64,
             Behavior::Schemas | Behavior::NameParts => DataType::List(schema_field()),
         })
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        if let (Behavior::TypeOf, [field]) = (self.behavior, &args.arg_fields[..]) {
+            let name = types::shown(types::pg_type(field).oid, None);
+            return Ok(ColumnarValue::Scalar(name.as_deref().into()));
+        }
         let row_count = args.number_rows;
         let is_scalar = args.args.iter().all(|arg| matches!(arg, ColumnarValue::Scalar(_)));
         // If all arguments are scalars, compute a single row.
@@ -334,12 +345,15 @@ impl Behavior {
             Behavior::Expression => texts(0)?,
             Behavior::Flag(flag) => Arc::new(BooleanArray::from(vec![flag; row_count])),
             Behavior::Number(number) => Arc::new(Int32Array::from(vec![number; row_count])),
-            Behavior::IsVisible => {
-                let oids = numbers(args, 0, row_count)?;
-                let visible = oids.iter().map(|oid| {
-                    oid.map(|oid| PUBLIC_OID <= oid && !SYSTEM_TABLE_OIDS.contains(&oid))
-                });
-                Arc::new(visible.collect::<BooleanArray>())
+            Behavior::TypeOf => return exec_err!("pg_typeof takes one argument"),
+            Behavior::Hash => {
+                let hash = |text: &str| {
+                    i32::try_from(routing::hash(text.as_bytes()) >> 33).expect("31 bits remain")
+                };
+                let texts = texts(0)?;
+                Arc::new(Int32Array::from_iter(
+                    texts.as_string::<i32>().iter().map(|text| text.map(hash)),
+                ))
             }
             Behavior::TypeName => {
                 let (oids, modifiers) =

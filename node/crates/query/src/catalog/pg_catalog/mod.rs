@@ -1,25 +1,27 @@
-//! An emulation of PostgreSQL's `pg_catalog`, sufficient for psql's `\d`, drivers and schema
-//! browsers. The tables are read-only and are computed for each statement that names them.
+//! PostgreSQL's `pg_catalog` and `information_schema`, for psql, drivers, ORMs and `pg_dump`.
 //!
-//! Tables for features that do not exist here (indexes, constraints, triggers, …) are present but
-//! empty. Clients join them in ways that DataFusion cannot plan, so `parser::pg_empty_tables`
-//! removes the affected subqueries before planning. `parser::pg_syntax` rewrites
-//! PostgreSQL-specific syntax such as `OPERATOR(pg_catalog.~)` and `::regclass`.
+//! The tables have no state of their own. A statement that names one collects the [`objects`] that
+//! its caller may see, and the tables and [`lookups`] present those.
 //!
-//! The emulation has no state of its own. It presents streams and views as tables and views, and
-//! their types by PostgreSQL's OIDs.
+//! Tables for features that do not exist here, such as triggers, are empty. The modules
+//! `parser::pg_*` remove the subqueries over those, and rewrite syntax such as `::regclass`.
 
 mod attributes;
-pub(crate) mod dependencies;
+mod constraints;
+mod dependencies;
 mod functions;
+mod indexes;
+pub(crate) mod lookups;
+pub(crate) mod objects;
 pub(crate) mod path_functions;
 pub(crate) mod relations;
+mod routines;
+mod sequences;
 pub(crate) mod tables;
 mod values;
 
-pub(crate) use self::attributes::columns;
 pub(crate) use self::functions::{declarations, register};
-pub(crate) use self::tables::table;
+pub(crate) use self::tables::{INFORMATION_TABLES, table};
 pub(crate) use alluvium_sql::pg_tables::is_table;
 
 use alluvium_sql::settings::SERVER_VERSION;

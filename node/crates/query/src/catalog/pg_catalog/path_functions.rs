@@ -1,31 +1,24 @@
-//! The functions that depend on the search path: `current_schema`, `current_schemas` and
-//! `pg_table_is_visible`. They replace the shared ones, which assume that only `public` exists.
+//! The functions that depend on the search path: `current_schema` and `current_schemas`.
+//! They replace the shared ones, which assume that only `public` exists.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_sql::names::PG_CATALOG;
-use arrow::array::{ArrayRef, AsArray, BooleanArray, ListBuilder, StringArray, StringBuilder};
+use arrow::array::{ArrayRef, AsArray, ListBuilder, StringArray, StringBuilder};
 use arrow::compute::cast;
-use arrow::datatypes::{DataType, Int32Type};
+use arrow::datatypes::DataType;
 use datafusion::common::{Result, exec_err};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::{
     ColumnarValue, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
 };
 
-/// Registers the functions for one statement. `visible` holds the OIDs of the relations that their
-/// bare names refer to.
-pub(crate) fn register(
-    state: &mut SessionState,
-    path: &[String],
-    visible: BTreeSet<i32>,
-) -> Result<()> {
+/// Registers the functions for one statement.
+pub(crate) fn register(state: &mut SessionState, path: &[String]) -> Result<()> {
     let one_argument = Signature::any(1, Volatility::Stable);
     let functions = [
         (Answer::Schema(path.first().cloned()), Signature::nullary(Volatility::Stable)),
-        (Answer::Schemas(path.to_vec()), one_argument.clone()),
-        (Answer::IsVisible(visible), one_argument),
+        (Answer::Schemas(path.to_vec()), one_argument),
     ];
     for (answer, signature) in functions {
         state.register_udf(Arc::new(ScalarUDF::new_from_impl(Function { answer, signature })))?;
@@ -43,7 +36,6 @@ struct Function {
 enum Answer {
     Schema(Option<String>),
     Schemas(Vec<String>),
-    IsVisible(BTreeSet<i32>),
 }
 
 impl ScalarUDFImpl for Function {
@@ -51,7 +43,6 @@ impl ScalarUDFImpl for Function {
         match self.answer {
             Answer::Schema(_) => "current_schema",
             Answer::Schemas(_) => "current_schemas",
-            Answer::IsVisible(_) => "pg_table_is_visible",
         }
     }
 
@@ -63,7 +54,6 @@ impl ScalarUDFImpl for Function {
         Ok(match self.answer {
             Answer::Schema(_) => DataType::Utf8,
             Answer::Schemas(_) => DataType::new_list(DataType::Utf8, true),
-            Answer::IsVisible(_) => DataType::Boolean,
         })
     }
 
@@ -86,11 +76,6 @@ impl ScalarUDFImpl for Function {
                     lists.append_value(names.map(Some));
                 }
                 Arc::new(lists.finish())
-            }
-            Answer::IsVisible(visible) => {
-                let oids = argument(DataType::Int32)?;
-                let oids = oids.as_primitive::<Int32Type>().iter();
-                Arc::new(oids.map(|oid| Some(visible.contains(&oid?))).collect::<BooleanArray>())
             }
         };
         Ok(ColumnarValue::Array(values))

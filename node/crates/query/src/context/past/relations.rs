@@ -167,6 +167,10 @@ impl<'a> Relations<'a> {
     fn too_early(&self, cut: &Cut) -> Option<String> {
         let definition = &cut.stream.definition;
         let name = &definition.name;
+        let holds = self.context.host.view_holds().unwrap_or_default();
+        if holds.compactions(cut.stream.id).any(|cleanup| self.time < cleanup.at) {
+            return Some(format!("\"{name}\" has been compacted since that time"));
+        }
         let (option, length) = match definition.schema.table() {
             Some(table) => ("history", table.history),
             None => ("retention", definition.retention?),
@@ -187,6 +191,8 @@ impl<'a> Relations<'a> {
                     if let Some(reason) = self.too_early(cut) {
                         return Ok(Some(reason));
                     }
+                } else if self.context.is_compacted_since(cut.stream.id, view.id) {
+                    return Ok(Some(format!("\"{name}\" has been compacted")));
                 } else if cut.is_trimmed() {
                     return Ok(Some(format!("retention has deleted events of \"{name}\"")));
                 }

@@ -72,6 +72,16 @@ pub(crate) async fn changes(
     until: &Frontier,
 ) -> Result<Option<ChangeStream>, SqlError> {
     let pins = context.host.pin(table, &Freshness::Linearizable).await?;
+
+    // A frontier from before a growth lacks the new partitions.
+    let complete = |frontier: &Frontier| {
+        let mut frontier = frontier.clone();
+        let gained = pins.iter().map(|pin| pin.partition);
+        frontier.include(gained.filter(|it| table.definition.first_partitions() <= it.0));
+        frontier
+    };
+    let since = &complete(since);
+    let until = &complete(until);
     let is_held = |partition: &PartitionNumber, start: Offset| {
         (start..=until.0[partition]).contains(&since.0[partition])
     };
@@ -137,7 +147,8 @@ async fn replay(
     events: LogicalPlanBuilder,
     since: Frontier,
 ) -> Result<ChangeStream, SqlError> {
-    let order = Vec::from_iter(key_names(table).map(ident).chain([ident(OFFSET)]));
+    // A key moves only to partitions with higher numbers.
+    let order = Vec::from_iter(key_names(table).map(ident).chain([PARTITION, OFFSET].map(ident)));
     let sorted = context.run_plan(events.sort_by(order)?.build()?).await?;
     let mut replay = Replay {
         table: Arc::clone(table),

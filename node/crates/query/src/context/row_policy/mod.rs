@@ -79,6 +79,12 @@ impl Context {
             if rights.sees_all(&table) || found.iter().any(|known| known.table == table) {
                 continue;
             }
+            if self.settings.session.values().known("row_security") == "off" {
+                return Err(SqlError::denied(format!(
+                    "permission denied: a policy hides rows of \"{table}\", and row_security is \
+                     off; turn it on to read the others"
+                )));
+            }
             if path.contains(&table) {
                 return Err(SqlError::invalid(format!(
                     "infinite recursion detected in policy for \"{table}\": its subqueries lead \

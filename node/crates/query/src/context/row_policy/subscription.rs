@@ -136,7 +136,7 @@ impl SubquerySnapshot {
             || planning.dataflows.iter().any(|rows| rows.plan.graph.reads_time())
             || planning.dataflows.iter().any(|rows| rows.plan.graph.has_idle_after())
             || !planning.groups.is_empty()
-            || pinned.pins.iter().any(|(stream, _)| stream.definition.retention.is_some());
+            || pinned.pins.iter().any(|(stream, _)| stream.definition.expires());
         let version = Mutex::new((!depends_on_time).then_some(version));
 
         // The tables of a plan can be read only once, so each further input is planned again.

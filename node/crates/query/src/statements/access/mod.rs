@@ -85,7 +85,9 @@ fn check(rights: &Rights, user: &Caller, statement: &AccessStatement) -> Result<
                 Granted::Privileges(_, objects) => {
                     for object in objects {
                         match object {
-                            Object::Cluster => admin()?,
+                            // A grant on a consumer redirects the grantee, so its owner cannot give
+                            // it.
+                            Object::Cluster | Object::Consumer(_) => admin()?,
                             Object::Schema(schema) => rights.owns(&schema_key(schema))?,
                             Object::Table(table) => rights.owns(table)?,
                         }

@@ -59,10 +59,11 @@ pub(crate) async fn create_policy(
     Ok(context.host.change_access(AccessCommand::CreatePolicy { name, table, policy }).await?)
 }
 
-/// Applies the creator's search path to the tables in a condition.
+/// Expands the functions in a condition, and applies the creator's search path to its tables.
 fn with_schemas(context: &Context, condition: &str) -> Result<String, SqlError> {
     const HEAD: &str = "SELECT 1 WHERE ";
-    let query = query_text::bind(&format!("{HEAD}{condition}"), &context.search_path())?;
+    let query = context.expand_calls(&format!("{HEAD}{condition}"))?;
+    let query = query_text::bind(&query, &context.search_path())?;
     Ok(query[HEAD.len()..].to_owned())
 }
 

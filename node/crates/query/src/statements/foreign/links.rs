@@ -7,6 +7,7 @@ use alluvium_connectors::{Method, WebhookOptions};
 use alluvium_core::foreign::replication::SourceTable;
 use alluvium_core::foreign::{Definition, ForeignKind, Link, Remote, Wrapper};
 use alluvium_core::meta::access::Privilege;
+use alluvium_core::meta::version::SINK_DELIVERY;
 use alluvium_core::meta::{ForeignChange, split_table_name, table_name};
 use alluvium_core::schema::Column;
 use alluvium_formats::sql::ddl::{self, qualified};
@@ -50,11 +51,15 @@ pub(crate) async fn create_link(
             (table.remote, Some(table.columns))
         }
     };
+    let is_raw = context.host.catalog().get(&local).is_some_and(|it| it.definition.schema.is_raw());
+    if is_raw && kind == ForeignKind::Sink && matches!(remote, Remote::Topic { .. }) {
+        options.entry("format".into()).or_insert_with(|| "raw".into());
+    }
     let method = Method::parse(kind, &remote, &options)?;
     let mut link =
         Link { local, remote, files_table: None, options, created_at: context.host.now() };
     if kind == ForeignKind::Sink {
-        check_sink(context, &link, &method).await?;
+        check_sink(context, &mut link, &method).await?;
         let notice = Box::pin(check_endpoint(context, &link.remote)).await?;
         statements::change_foreign(context, name, ForeignChange::Create(Definition::Sink(link)))
             .await?;
@@ -67,9 +72,9 @@ pub(crate) async fn create_link(
         Method::Load(..) => {
             tables_for_files(context, &name, &mut link, columns, &mut notices).await?
         }
-        Method::Consume(options) => {
-            Vec::from_iter(topics::stream_for_topic(context, &mut link, &options).await?)
-        }
+        Method::Consume(options) => Vec::from_iter(
+            topics::stream_for_topic(context, &mut link, &options, &mut notices).await?,
+        ),
         Method::Replicate(options) => {
             let plan = Box::pin(replicated_table(context, &link, &options, columns)).await?;
             notices.extend(plan.notices);
@@ -103,7 +108,10 @@ fn check_declared(
     context.rights().on_table(Privilege::Insert, &link.local)?;
     let own = target.definition.schema.columns();
     for Column { name, column_type, .. } in declared {
-        if !own.iter().any(|own| own.name == *name && own.column_type == *column_type) {
+        let fits = |own: &Column| {
+            own.column_type == *column_type || own.column_type.is_json() && column_type.is_json()
+        };
+        if !own.iter().any(|own| own.name == *name && fits(own)) {
             return Err(SqlError::invalid(format!(
                 "\"{}\" exists and has no column \"{name}\" of type {column_type}; change \
                  it, or leave out the source's columns",
@@ -118,10 +126,13 @@ pub(crate) async fn run_sql(context: &Context, sql: &str) -> Result<QueryResult,
     crate::statements::run(context, sql, &[], Freshness::Linearizable).await
 }
 
-async fn check_sink(context: &Context, link: &Link, method: &Method) -> Result<(), SqlError> {
+async fn check_sink(context: &Context, link: &mut Link, method: &Method) -> Result<(), SqlError> {
     context.check_view_rows(std::slice::from_ref(&link.local))?;
     let rows =
         run_sql(context, &format!("SELECT * FROM {} LIMIT 0", qualified(&link.local))).await?;
+    if let Method::Forward(start) = method {
+        return Box::pin(topics::check_record_sink(context, link, start)).await;
+    }
     let log = context
         .host
         .views()
@@ -154,7 +165,14 @@ async fn check_sink(context: &Context, link: &Link, method: &Method) -> Result<(
             link.local
         )));
     }
-    if let Method::Publish(Some(key)) | Method::Post(WebhookOptions { key: Some(key), .. }) = method
+    if link.options.contains_key("delivery") && context.host.cluster_version() < SINK_DELIVERY {
+        return Err(SqlError::unsupported(format!(
+            "the option delivery needs cluster version {SINK_DELIVERY}; upgrade every node and \
+             unset hold_cluster_version"
+        )));
+    }
+    if let Method::Publish(Some(key), _) | Method::Post(WebhookOptions { key: Some(key), .. }) =
+        method
         && let Some(name) = key.iter().find(|name| rows.schema.index_of(name).is_err())
     {
         return Err(SqlError::invalid(format!("\"{}\" has no column \"{name}\"", link.local)));

@@ -83,8 +83,12 @@ pub(crate) async fn run_foreign(
 pub(crate) async fn change_foreign(
     context: &Context,
     name: String,
-    change: ForeignChange,
+    mut change: ForeignChange,
 ) -> Result<(), SqlError> {
+    // A foreign table shows documents as they are spelled at the other end.
+    if let ForeignChange::Create(Definition::Table(table)) = &mut change {
+        table.columns.iter_mut().for_each(|column| column.column_type.replace_jsonb());
+    }
     let owner = context.caller.owner().filter(|_| matches!(change, ForeignChange::Create(_)));
     Ok(context.host.change_foreign(ForeignCommand { name, change }, owner).await?)
 }
@@ -165,5 +169,6 @@ fn keywords(kind: ForeignKind) -> &'static str {
         ForeignKind::Table => "FOREIGN TABLE",
         ForeignKind::Source => "SOURCE",
         ForeignKind::Sink => "SINK",
+        ForeignKind::Function => "FUNCTION",
     }
 }

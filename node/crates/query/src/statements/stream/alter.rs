@@ -6,22 +6,30 @@
 use std::collections::BTreeMap;
 
 use alluvium_core::ids::ViewId;
-use alluvium_core::meta::AlterStream;
 use alluvium_core::meta::access::AUDIT;
+use alluvium_core::meta::version::CONSTRAINTS;
+use alluvium_core::meta::{AlterStream, ObjectCommand};
 use alluvium_core::schema::{SchemaChange, StreamSchema};
 use alluvium_core::stream::{Stream, StreamDefinition};
 use alluvium_sql::error::SqlError;
-use alluvium_sql::parser::alter::Alter;
+use alluvium_sql::parser::alter::{Action, Alter, ColumnChange};
 use alluvium_sql::parser::catalog::ObjectKind;
+use alluvium_sql::parser::sequence::SequenceClauses;
+use alluvium_sql::parser::tag::CommandTag;
 
-use crate::alter::Draft;
+use super::growth;
+use crate::alter::{Draft, Work};
 use crate::context::{Context, QueryResult};
 use crate::host::HostError;
 use crate::statements::access::policies;
 use crate::statements::block;
 use crate::statements::catalog;
+use crate::statements::constraints::validation::{self, TableLock};
+use crate::statements::constraints::{declaration, rewrite};
+use crate::statements::sequences;
 use crate::statements::stream::definition;
 use crate::statements::view::binding::Binder;
+use crate::statements::view::widening::Widening;
 use crate::statements::view::{dataflow_history, erasure_warnings};
 use crate::transaction::KeptCause;
 
@@ -53,32 +61,163 @@ pub(crate) async fn alter_stream(
         let (stream, binder) = present(context, name)?;
         let mut draft = Draft::new(&context.base, &stream.definition);
         actions.iter().try_for_each(|action| draft.apply(action))?;
-        let (definition, notices) = draft.finish();
-        done.notices = notices;
-        if definition == stream.definition {
-            break;
+        let identities = std::mem::take(&mut draft.identities);
+        let sequences = context.host.sequences();
+        let sequence_of = |(column, clauses): (String, SequenceClauses)| {
+            Some((sequences.of_column(stream.id, &column)?, clauses))
+        };
+        let identities = Vec::from_iter(identities.into_iter().filter_map(sequence_of));
+        for (sequence, clauses) in &identities {
+            clauses.options(Some(&sequence.options))?;
         }
-        if definition.retention.is_some() {
-            binder.check_allows_retention(&stream, context.host.cluster_version())?;
+        if *tag == CommandTag::Alter("STREAM") && !stream.definition.schema.has_declarations() {
+            draft.definition.schema.forget_spellings();
         }
-        let readers = check_columns(context, &stream, &definition.schema, &binder)?;
-        definition::prepare_definition(context, &definition, Some(&stream.definition)).await?;
-        if drops_column(&stream.definition.schema, &definition.schema)
-            && Box::pin(block::commit_early(context, KeptCause::Drop)).await?
-        {
-            // A committed `DELETE` changes the definition of its stream.
+        let Some(notices) = Box::pin(apply(context, &stream, &binder, draft, attempt)).await?
+        else {
             continue;
+        };
+        for (sequence, clauses) in &identities {
+            Box::pin(sequences::alter(context, sequence, clauses)).await?;
         }
-        let gains_retention =
-            definition.retention.is_some() && stream.definition.retention.is_none();
-        if propose(context, &stream, &binder, definition, readers, attempt).await? {
-            if gains_retention {
-                done.notices.extend(erasure_warnings::of_stream(context, &stream));
-            }
-            break;
-        }
+        done.notices = notices;
+        break;
     }
     Ok(done)
+}
+
+/// Gives a stream the definition of a draft, and returns notices. Returns `None` if the draft must
+/// be made again.
+async fn apply(
+    context: &Context,
+    stream: &Stream,
+    binder: &Binder,
+    draft: Draft<'_>,
+    attempt: usize,
+) -> Result<Option<Vec<String>>, SqlError> {
+    let Draft { mut definition, mut notices, work, sources, table_options, .. } = draft;
+    let old = &stream.definition;
+    if definition == *old && work == Work::None {
+        return Ok(Some(notices));
+    }
+    notices.extend(declaration::complete(context, &mut definition, Some(old))?);
+    if work == Work::Copy {
+        rewrite::check(context, stream, binder, &definition)?;
+        definition::prepare_definition(context, &definition, Some(old)).await?;
+        if validation::has_written(context, stream) {
+            return validation::commit_writes(context).await.map(|()| None);
+        }
+        Box::pin(rewrite::run(context, stream, binder, definition, &sources)).await?;
+        notices.extend(table_options.map(|_| {
+            format!("without a primary key, \"{}\" is a stream and loses its indexes", old.name)
+        }));
+        return Ok(Some(notices));
+    }
+
+    let grows = definition.partitions != old.partitions;
+    if grows {
+        check_not_audit(&old.name)?;
+        growth::check(context, stream)?;
+    }
+    if definition.expires() {
+        binder.check_allows_retention(stream, context.host.cluster_version())?;
+    }
+    let widening = Box::pin(Widening::of(context, stream, &definition.schema, binder)).await?;
+    let readers = match &widening {
+        Some(wider) => check_columns(context, &wider.stream, &definition.schema, &wider.binder)?,
+        None => check_columns(context, stream, &definition.schema, binder)?,
+    };
+    definition::prepare_definition(context, &definition, Some(old)).await?;
+
+    let lock = match work {
+        Work::None => None,
+        Work::Lock | Work::Validate | Work::Copy => Some(TableLock::take(context, stream).await?),
+    };
+    if work == Work::Validate {
+        Box::pin(validation::check_rows(context, stream, &definition)).await?;
+    }
+    // A committed `DELETE` changes the definition of its stream, so a commit starts the draft over.
+    if lock.is_some() && validation::has_written(context, stream) {
+        drop(lock);
+        return validation::commit_writes(context).await.map(|()| None);
+    }
+    let has_writes = context.transaction.as_ref().is_some_and(|it| it.needs_commit());
+    if has_writes && drops_column(&old.schema, &definition.schema) {
+        drop(lock);
+        return Box::pin(block::commit_early(context, KeptCause::Drop)).await.map(|_| None);
+    }
+
+    let version = definition.schema.version();
+    if lock.is_some() {
+        definition.schema.declarations_mut().enforced_from = version;
+    }
+    let gains_retention = definition.expires() && !old.expires();
+    let is_done = if let Some(widening) = &widening {
+        check_not_audit(&old.name)?;
+        notices.extend(widening.notices());
+        let alter = Box::new(command(context, stream, binder, definition, readers)?);
+        let views = widening.views.iter().map(|view| view.id).collect();
+        let outcome = context.host.change_object(ObjectCommand::Widen { alter, views }).await;
+        is_applied(outcome.map(drop), attempt)?
+    } else {
+        propose(context, stream, binder, definition, readers, attempt).await?
+    };
+    if !is_done {
+        return Ok(None);
+    }
+    if let Some(lock) = lock
+        && lock.was_passed(version).await?
+        && work == Work::Validate
+    {
+        Box::pin(check_again(context, old)).await?;
+    }
+    if grows {
+        notices.extend(growth::wait(context, stream.id).await);
+    }
+    if gains_retention {
+        notices.extend(erasure_warnings::of_stream(context, stream));
+    }
+    Ok(Some(notices))
+}
+
+/// Checks the rows of a table that was written to while it gained constraints. If that fails, drops
+/// the constraints that `old` did not have.
+async fn check_again(context: &Context, old: &StreamDefinition) -> Result<(), SqlError> {
+    let (stream, binder) = present(context, &old.name)?;
+    let Err(error) = validation::check_rows(context, &stream, &stream.definition).await else {
+        return Ok(());
+    };
+    let mut draft = Draft::new(&context.base, &stream.definition);
+    for constraint in stream.definition.schema.constraints() {
+        if old.schema.constraints().iter().all(|known| known.name != constraint.name) {
+            draft.apply(&Action::DropConstraint {
+                name: constraint.name.clone(),
+                if_exists: true,
+            })?;
+        }
+    }
+    for constraint in &mut draft.definition.schema.declarations_mut().constraints {
+        let mut known = old.schema.constraints().iter();
+        constraint.is_validated &= known.any(|it| it.name == constraint.name && it.is_validated);
+    }
+    draft.definition.schema.raise_version();
+    for column in stream.definition.schema.own_columns() {
+        if old
+            .schema
+            .position(&column.name)
+            .is_none_or(|index| old.schema.columns()[index].nullable)
+        {
+            draft.apply(&Action::Change {
+                column: column.name.clone(),
+                change: ColumnChange::DropNotNull,
+            })?;
+        }
+    }
+    let readers = check_columns(context, &stream, &draft.definition.schema, &binder)?;
+    propose(context, &stream, &binder, draft.definition, readers, ATTEMPTS_MAX).await?;
+    Err(error.with_suffix(
+        " (the new constraints were dropped again; the statement's other changes remain)",
+    ))
 }
 
 fn drops_column(old: &StreamSchema, new: &StreamSchema) -> bool {
@@ -95,7 +234,12 @@ pub(crate) async fn rename_stream(
     for attempt in 1.. {
         let (stream, binder) = present(context, name)?;
         check_not_audit(name)?;
-        let schema = stream.definition.schema.altered(SchemaChange::RenameStream(name.clone()))?;
+        let mut schema =
+            stream.definition.schema.altered(SchemaChange::RenameStream(name.clone()))?;
+        // As in PostgreSQL, the key keeps its name.
+        if schema.is_table() && CONSTRAINTS <= context.host.cluster_version() {
+            schema.declarations_mut().key_name = Some(stream.definition.key_name());
+        }
         let definition =
             StreamDefinition { name: new_name.into(), schema, ..stream.definition.clone() };
         let readers = binder.readers_after_rename(name, new_name)?;
@@ -122,7 +266,8 @@ pub(crate) async fn propose(
     readers: BTreeMap<ViewId, String>,
     attempt: usize,
 ) -> Result<bool, SqlError> {
-    let alter = command(context, stream, binder, definition, readers)?;
+    let mut alter = command(context, stream, binder, definition, readers)?;
+    super::definition::fit_cluster_version(context, &mut alter.definition);
     is_applied(context.host.alter_stream(alter).await, attempt)
 }
 
@@ -160,7 +305,9 @@ fn check_columns(
     binder: &Binder,
 ) -> Result<BTreeMap<ViewId, String>, SqlError> {
     let (name, old) = (&stream.definition.name, &stream.definition.schema);
-    if (old.columns(), old.input()) != (schema.columns(), schema.input()) {
+    if (old.columns(), old.input(), old.constraints())
+        != (schema.columns(), schema.input(), schema.constraints())
+    {
         check_not_audit(name)?;
     }
     policies::check_policies_allow_columns(context, name, old, schema)?;

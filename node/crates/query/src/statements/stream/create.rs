@@ -1,38 +1,46 @@
-//! `CREATE STREAM`, `CREATE STREAM … AS` and `SHOW CREATE STREAM`.
+//! `CREATE STREAM` and `CREATE STREAM … AS`.
 
 use std::sync::Arc;
 
 use alluvium_core::schema::{Column, ColumnType};
 use alluvium_core::stream::{Stream, StreamDefinition};
 use alluvium_formats::columns::column_type_of_field;
-use alluvium_formats::sql::ddl;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::parser::stream::CreateAs;
 use alluvium_sql::parser::tag::CommandTag;
 use arrow::datatypes::{DataType, Schema};
 
-use crate::catalog::system::{Rows, text};
+use crate::computed::needs_key_first;
 use crate::context::appends::Appends;
 use crate::context::insert_columns::Defaulted;
 use crate::context::{Context, QueryResult};
 use crate::host::{Freshness, Host, HostError};
+use crate::statements::constraints::declaration;
 use crate::statements::stream::definition;
 
+/// Creates a stream or table, and returns notices.
 pub(crate) async fn create_stream(
     context: &Context,
-    definition: StreamDefinition,
+    mut definition: StreamDefinition,
     if_not_exists: bool,
-) -> Result<(), SqlError> {
+) -> Result<Vec<String>, SqlError> {
+    let mut notices = Vec::new();
     context.check_create(&definition.name, false)?;
+    definition::fit_cluster_version(context, &mut definition);
     if !definition.schema.is_plain() {
         // A statement that creates nothing must not leave a dead-letter table behind.
         if context.host.catalog().contains_key(&definition.name) {
             let exists = HostError::StreamExists { name: definition.name };
-            return if if_not_exists { Ok(()) } else { Err(exists.into()) };
+            return if if_not_exists { Ok(notices) } else { Err(exists.into()) };
         }
+        if !definition.schema.is_table() && definition.schema.uniques().next().is_some() {
+            return Err(needs_key_first(&definition.name));
+        }
+        notices = declaration::complete(context, &mut definition, None)?;
         definition::prepare_definition(context, &definition, None).await?;
     }
-    Ok(context.host.create_stream(definition, if_not_exists, context.caller.owner()).await?)
+    context.host.create_stream(definition, if_not_exists, context.caller.owner()).await?;
+    Ok(notices)
 }
 
 /// Creates a stream with the columns of a query and appends the query's rows.
@@ -50,7 +58,7 @@ pub(crate) async fn create_stream_as(
         Err(error) if error.kind() == ErrorKind::AlreadyExists && if_not_exists => {
             return Ok(QueryResult::done(tag));
         }
-        created => created?,
+        created => drop(created?),
     }
     if !with_data {
         return Ok(QueryResult::done(tag));
@@ -75,24 +83,14 @@ pub(crate) async fn create_stream_as(
     Ok(QueryResult { as_of, notices, ..QueryResult::done(CommandTag::CreateAs(count)) })
 }
 
-pub(crate) fn show_create_stream(context: &Context, name: &str) -> Result<QueryResult, SqlError> {
-    let Some(stream) = context.readable(name)? else {
-        let known = context.host.catalog();
-        return Err(SqlError::unknown_stream(name, known.keys().map(String::as_str)));
-    };
-    let statement = ddl::create_stream(&stream.definition);
-    let rows = Rows::default().add("statement", text([statement].into_iter())).build()?;
-    Ok(QueryResult::of(rows, CommandTag::ShowCreate))
-}
-
 /// A stream that is being filled. It is purged if its statement fails, is killed or times out.
-struct Unfilled {
-    host: Arc<dyn Host>,
-    stream: Option<Arc<Stream>>,
+pub(crate) struct Unfilled {
+    pub host: Arc<dyn Host>,
+    pub stream: Option<Arc<Stream>>,
 }
 
 impl Unfilled {
-    async fn remove(&mut self) -> Result<(), SqlError> {
+    pub async fn remove(&mut self) -> Result<(), SqlError> {
         let Some(stream) = &self.stream else { return Ok(()) };
         let removed = purge(self.host.as_ref(), stream).await;
         self.stream = None;

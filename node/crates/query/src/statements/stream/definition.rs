@@ -20,6 +20,9 @@ pub(crate) async fn prepare_definition(
     check_keys(definition, &ComputedColumns::new(&context.base, &definition.schema)?)?;
     check_keep_column(definition)?;
     check_topic(context, definition)?;
+    if let Some(conflict) = definition.settings_conflict() {
+        return Err(SqlError::invalid(conflict));
+    }
     let table = definition.schema.input().dead_letters.as_ref();
     let known = before.and_then(|before| before.schema.input().dead_letters.as_ref());
     match table.filter(|_| table != known) {
@@ -84,7 +87,7 @@ fn check_keys(definition: &StreamDefinition, computed: &ComputedColumns) -> Resu
             )));
         }
         if let Some(function) = computed.varying_function(key)
-            && !(is_table && definition.partitions == 1)
+            && !(is_table && (definition.partitions == 1 || column.draws()))
         {
             return Err(SqlError::invalid(format!(
                 "the partition key \"{}\" depends on {function}(), so a retried batch would reach \
@@ -108,4 +111,11 @@ fn check_keep_column(definition: &StreamDefinition) -> Result<(), SqlError> {
         )));
     }
     Ok(())
+}
+
+/// Gives `JSONB` its former meaning while some node may not know the type.
+pub(super) fn fit_cluster_version(context: &Context, definition: &mut StreamDefinition) {
+    if context.host.cluster_version() < alluvium_core::meta::version::JSONB {
+        definition.schema.replace_jsonb();
+    }
 }

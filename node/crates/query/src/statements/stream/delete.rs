@@ -30,7 +30,7 @@ use super::alter::check_not_audit;
 use crate::context::{Context, QueryResult, staging};
 use crate::host::transactions::StreamDeletion;
 use crate::host::{Freshness, HostError};
-use crate::statements::stream::alter;
+use crate::statements::stream::{alter, update};
 use crate::statements::transaction::commit::present;
 use crate::statements::view::erasure::{self, Erasure, Plan, Predicate};
 use crate::statements::view::{dataflow_erasure, dataflow_history};
@@ -87,7 +87,15 @@ pub(crate) async fn delete_events(
     check_not_audit(name)?;
     context.host.catch_up().await?;
     let stream = Arc::new(alter::present(context, name)?.0);
-    let in_transaction = staging::open(context)?.is_some();
+    let mut open = staging::open(context)?;
+    let in_transaction = open.is_some();
+    if update::is_updatable(context, &stream) {
+        // Outside a transaction, the lock lasts as long as `open`.
+        open = open.or_else(|| context.host.open_transaction(&context.user()));
+        if let Some(open) = &open {
+            update::take_turn(context, open.as_ref(), &stream).await?;
+        }
+    }
     let rows_max = if in_transaction { staging::bytes_max(context) / KEY_BYTES } else { 0 };
     let erasure = Erasure::begin(context, &stream, Predicate::of(&query)).await?;
     let Found { committed, positions } = find_events(context, &stream, query, rows_max).await?;

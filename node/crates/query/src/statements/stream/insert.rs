@@ -13,7 +13,7 @@ use alluvium_formats::columns;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::names::{CATALOG, TARGET};
 use alluvium_sql::parser::tag::CommandTag;
-use arrow::datatypes::{Field, Schema};
+use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::datasource::TableProvider;
 use datafusion::datasource::empty::EmptyTable;
 use datafusion::logical_expr::{DmlStatement, LogicalPlan};
@@ -23,7 +23,7 @@ use datafusion::sql::sqlparser::ast;
 use super::{insert_subqueries, insert_texts, insert_times};
 use crate::catalog::Tables;
 use crate::context::appends::Appends;
-use crate::context::insert_columns::Defaulted;
+use crate::context::insert_columns::{Defaulted, check_identities};
 use crate::context::{Context, QueryResult, is_target};
 use crate::host::Freshness;
 use crate::scan::table::{HiddenColumns, visible};
@@ -48,6 +48,7 @@ pub(crate) async fn insert(
     if insert.on.is_some() || insert.returning.is_some() {
         return Err(needs_key("ON CONFLICT and RETURNING need", &stream));
     }
+    check_identities(&mut insert, stream.definition.schema.own_columns())?;
     let Target { tables, defaulted } = Target::new(&stream, &mut insert, Vec::new())?;
     let source = run_source(context, &stream, (insert, names_hidden), tables, freshness).await?;
     let mut appends = Appends::new(context, &stream, defaulted);
@@ -76,7 +77,10 @@ pub(crate) async fn run_source(
         hidden_columns::rewrite_insert(&mut insert, &|name| pinned.has(name))?;
         shown = HiddenColumns::Included;
     }
-    let planning = context.state(&pinned, shown, &references, tables).await?;
+    let mut planning = context.state(&pinned, shown, &references, tables).await?;
+    if insert.source.as_ref().is_some_and(|query| query.order_by.is_some()) {
+        planning.keep_order();
+    }
     let parsed = Parsed::Statement(Box::new(ast::Statement::Insert(insert)));
     let mut statement = planned_insert(context.plan_unresolved(&planning.state, parsed).await?)?;
 
@@ -106,13 +110,24 @@ impl Target {
         let (name, schema) = (&stream.definition.name, &stream.definition.schema);
         let defaulted = Defaulted::rewrite(insert, schema.own_columns())?;
         let own = visible(&columns::query_schema(schema));
-        let fields = own.fields().iter().map(|field| Field::clone(field).with_nullable(true));
+        let fields = own.fields().iter().map(|field| {
+            Field::clone(field).with_nullable(true).with_data_type(unmarked(field.data_type()))
+        });
         let fields: Vec<Field> = fields.chain(defaulted.flag_fields()).chain(last).collect();
         let target: Arc<dyn TableProvider> =
             Arc::new(EmptyTable::new(Arc::new(Schema::new(fields))));
-        let inner = [CATALOG, TARGET, name.as_str()].map(ast::Ident::new).to_vec();
+        let inner =
+            [CATALOG, TARGET, name.as_str()].map(|part| ast::Ident::with_quote('"', part)).to_vec();
         insert.table = ast::TableObject::TableName(ast::ObjectName::from(inner));
         Ok(Target { tables: Tables::from([(name.clone(), target)]), defaulted })
+    }
+}
+
+/// Removes the mark of JSON from the items of an array, because a constant array cannot have it.
+fn unmarked(data_type: &DataType) -> DataType {
+    match data_type {
+        DataType::List(item) => DataType::new_list(unmarked(item.data_type()), true),
+        other => other.clone(),
     }
 }
 

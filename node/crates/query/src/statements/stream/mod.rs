@@ -4,10 +4,13 @@ pub mod alter;
 pub mod create;
 mod definition;
 pub mod delete;
+pub(crate) mod growth;
 pub(crate) mod insert;
+pub(crate) mod insert_literals;
 mod insert_subqueries;
 mod insert_texts;
 mod insert_times;
+pub(crate) mod update;
 
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::{DroppedStream, split_table_name};

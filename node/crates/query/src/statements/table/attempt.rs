@@ -24,6 +24,7 @@ use crate::context::{Context, in_memory, staging};
 use crate::events::{self, Keys, Marks};
 use crate::host::Freshness;
 use crate::host::transactions::OpenTransaction;
+use crate::statements::constraints::conflicts::Arbiter;
 use crate::statements::stream::insert;
 use crate::statements::stream::insert::Target;
 use crate::statements::transaction::locks;
@@ -133,11 +134,24 @@ impl<'a> Attempts<'a> {
         let prepared = match (&change.proposed, &change.existing) {
             (Some((insert, names_hidden)), _) => self.insert(insert, *names_hidden).await?,
             (None, Existing::Replace(insert)) => {
-                let all = self.run(insert, true, Some(Tables::new())).await?;
+                let mut all = self.run(insert, true, Some(Tables::new())).await?;
+                if change.moves.is_some() {
+                    all = all.with_other_keys(&change.table)?;
+                    let is_left = self.is_left(&all.rows)?;
+                    all = all.filter(&is_left)?;
+                }
                 // As in PostgreSQL, one of the partners that a join gives a row decides.
-                let is_first = Keys::of(&change.table, &all.rows)?.firsts();
+                let keys = Keys::of(&change.table, &all.rows)?;
+                let mut is_first = keys.firsts();
+                // Likewise, only the first step of a statement that changes a row does so.
+                if let Some(unwritten) = staging::unwritten(self.context, &change.table, &keys)? {
+                    is_first = arrow::compute::and(&is_first, &unwritten)?;
+                }
                 let distinct = all.filter(&is_first)?;
-                if change.verb == Verb::Update {
+                if change.moves.is_some() {
+                    let moved = distinct.with_other_keys(&change.table)?;
+                    self.check(RowCommand::Update, &moved.rows).await?;
+                } else if change.verb == Verb::Update {
                     self.check(RowCommand::Update, &distinct.rows).await?;
                 }
                 distinct
@@ -173,6 +187,9 @@ impl<'a> Attempts<'a> {
             None => {
                 let rows = self.run(insert, names_hidden, None).await?.rows;
                 self.check(RowCommand::Insert, &rows).await?;
+                if self.change.arbiter != Arbiter::PrimaryKey {
+                    return Box::pin(self.arbitrate(rows)).await;
+                }
                 self.distinct(&rows)?
             }
         };
@@ -204,18 +221,49 @@ impl<'a> Attempts<'a> {
             Existing::Fail => return Err(duplicate(table, &known, 0)),
             Existing::Keep => {}
             Existing::Replace(update) => {
-                // No expression of the statement may see a row that fails this check.
-                Box::pin(self.context.check_existing_rows(table, RowCommand::Update, &found))
-                    .await?;
-                let excluded = events::own(table, &filter_record_batch(&proposed, &exists)?)?;
-                let given =
-                    [(EXISTING.into(), in_memory(found)?), (EXCLUDED.into(), in_memory(excluded)?)];
-                let updated = self.run(update, false, Some(given.into())).await?.rows;
-                self.check(RowCommand::Update, &updated).await?;
-                rows.push(updated);
+                let excluded = filter_record_batch(&proposed, &exists)?;
+                rows.push(Box::pin(self.update_existing(update, found, &excluded)).await?);
             }
         }
         Prepared::plain(concat_batches(proposed.schema_ref(), &rows)?, read_at)
+    }
+
+    /// Applies an `ON CONFLICT` that concerns other keys than the primary one.
+    async fn arbitrate(&mut self, proposed: RecordBatch) -> Result<Prepared, SqlError> {
+        let Change { table, existing, arbiter, .. } = self.change;
+        let context = self.context;
+        let open = staging::open(context)?
+            .ok_or_else(|| SqlError::internal("a write has no transaction"))?;
+        let rows = if let Existing::Replace(update) = existing {
+            let matches = arbiter.find_matches(context, open.as_ref(), table, &proposed).await?;
+            let mut rows = vec![matches.new.clone()];
+            if let Some(found) = matches.existing.clone() {
+                rows.push(Box::pin(self.update_existing(update, found, &matches.excluded)).await?);
+            }
+            matches.in_order(table, &concat_batches(proposed.schema_ref(), &rows)?)?
+        } else {
+            arbiter.skip(context, open.as_ref(), table, proposed).await?
+        };
+        // All rows were read under their locks, so none needs to be compared again.
+        self.locked_at = Some(Frontier::default());
+        Prepared::plain(rows, Frontier::default())
+    }
+
+    /// Computes `DO UPDATE` for the rows that the events `excluded` have met.
+    async fn update_existing(
+        &mut self,
+        update: &ast::Insert,
+        found: RecordBatch,
+        excluded: &RecordBatch,
+    ) -> Result<RecordBatch, SqlError> {
+        let table = &self.change.table;
+        // No expression of the statement may see a row that fails this check.
+        Box::pin(self.context.check_existing_rows(table, RowCommand::Update, &found)).await?;
+        let excluded = events::own(table, excluded)?;
+        let given = [(EXISTING.into(), in_memory(found)?), (EXCLUDED.into(), in_memory(excluded)?)];
+        let updated = self.run(update, false, Some(given.into())).await?.rows;
+        self.check(RowCommand::Update, &updated).await?;
+        Ok(updated)
     }
 
     /// Checks that no key is proposed twice, or keeps only its first row.
@@ -252,6 +300,7 @@ impl<'a> Attempts<'a> {
         last.extend(self.carried.fields.iter().cloned());
         self.carried.add_to(&mut insert);
         let Target { mut tables, defaulted } = Target::new(table, &mut insert, last)?;
+        let defaulted = if *verb == Verb::Delete { defaulted.of_stored_rows() } else { defaulted };
         tables.extend(given.into_iter().flatten());
         let mut source = insert::run_source(
             &context,
@@ -268,7 +317,7 @@ impl<'a> Attempts<'a> {
         let mut pieces = in_pieces(source.batches);
         while let Some(mut rows) = pieces.try_next().await? {
             // A later attempt keeps few of the rows, and needs no memory for the others.
-            if self.left.is_some() {
+            if self.left.is_some() && self.change.moves.is_none() {
                 rows = filter_record_batch(&rows, &self.is_left(&rows)?)?;
             }
             let count = rows.num_rows();
@@ -308,14 +357,14 @@ fn key_text(table: &Stream, keys: &Keys, row: usize) -> String {
     format!("({})=({})", names.join(", "), Vec::from_iter(values).join(", "))
 }
 
-fn duplicate(table: &Stream, keys: &Keys, row: usize) -> SqlError {
-    SqlError::invalid(format!(
-        "duplicate key value violates the primary key of \"{}\": {} exists already; use ON \
-         CONFLICT to keep or update the row",
-        table.definition.name,
-        key_text(table, keys, row)
-    ))
-    .with_state(SqlState::UniqueViolation)
+pub(crate) fn duplicate(table: &Stream, keys: &Keys, row: usize) -> SqlError {
+    let definition = &table.definition;
+    SqlError::unique_violation(
+        &definition.name,
+        &definition.key_name(),
+        &key_text(table, keys, row),
+    )
+    .with_suffix("; use ON CONFLICT to keep or update the row")
 }
 
 pub(super) fn too_large() -> SqlError {

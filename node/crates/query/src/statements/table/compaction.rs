@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::schema::table::{DELETED, SNAPSHOT};
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_dataflow::rows::{Batches, begin_all};
@@ -23,16 +24,20 @@ use arrow::datatypes::{Int32Type, Int64Type, TimestampMicrosecondType};
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryStreamExt};
 
+use super::settling;
 use crate::context::Context;
 use crate::events::{Marks, log_schema, marked};
 use crate::host::{Freshness, PartitionPin};
 use crate::integers::{to_i32, to_i64};
 use crate::statements::table::{temporal_readers, write};
 use crate::statements::transaction::locks;
+use crate::views::dataflow::read::table::RowsTable;
 use crate::views::dataflow::tables::event_columns;
 
 /// The part of the engine's interface that compacts tables.
 pub(crate) trait Compact {
+    fn settle<'a>(&'a self, table: &'a Arc<Stream>) -> BoxFuture<'a, Result<Frontier, SqlError>>;
+
     fn compact<'a>(
         &'a self,
         table: &'a Arc<Stream>,
@@ -51,6 +56,10 @@ struct Survey {
 }
 
 impl Compact for Context {
+    fn settle<'a>(&'a self, table: &'a Arc<Stream>) -> BoxFuture<'a, Result<Frontier, SqlError>> {
+        settling::settle(self, table).boxed()
+    }
+
     fn compact<'a>(
         &'a self,
         table: &'a Arc<Stream>,
@@ -67,7 +76,11 @@ async fn compact_owned(
     partitions: &[PartitionNumber],
     now: Time,
 ) -> Result<(), SqlError> {
-    let Some(options) = table.definition.schema.table() else { return Ok(()) };
+    // A change log has no rows. A snapshot of a parent must not have rows that belong to a child.
+    if !table.definition.schema.is_table() || table.definition.is_unsettled() {
+        return Ok(());
+    }
+
     // A snapshot behind a source's gate would stay unseen, and be written again in each round.
     for source in context.host.foreign().values() {
         if source.replication.closed_gates().any(|(name, _)| *name == table.definition.name) {
@@ -75,9 +88,33 @@ async fn compact_owned(
         }
     }
 
+    let whole = context.rows_table(table)?;
+    let Some(count) = context.divided_into(&whole.plan) else {
+        return compact_copy(context, &whole, partitions, now).await;
+    };
+    if count != table.definition.partitions {
+        return Ok(());
+    }
+    for &partition in partitions {
+        let plan = whole.plan.of_shard(Slice { count, partition }.shard())?;
+        compact_copy(context, &RowsTable::new(Arc::clone(&whole.view), plan), &[partition], now)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Compacts partitions whose rows are in one copy on this node.
+async fn compact_copy(
+    context: &Context,
+    rows: &RowsTable,
+    partitions: &[PartitionNumber],
+    now: Time,
+) -> Result<(), SqlError> {
+    let table = &rows.plan.streams[0];
+    let Some(options) = table.definition.schema.table() else { return Ok(()) };
+
     // Begin two reads of the same state: one counts the rows, and the other copies them.
-    let rows = context.rows_table(table)?;
-    let held = context.local_snapshot(&rows, &Freshness::Linearizable).await?;
+    let held = context.local_snapshot(rows, &Freshness::Linearizable).await?;
     let begin = || begin_all(Arc::clone(&rows.plan), held.store.clone());
     let counted = begin().await;
     let copied = begin().await;
@@ -87,16 +124,22 @@ async fn compact_owned(
     // Trim each log to its last snapshot that is older than the history. A log with a younger
     // snapshot waits for that one, so only a log without any can need a new one.
     let mut events = BTreeMap::new();
-    let pins =
-        context.host.pin(table, &Freshness::AsOf(vec![(table.id, frontier.clone())])).await?;
+    let exact = Freshness::AsOf(vec![(table.id, frontier.clone())]);
+    let pins = context.host.pin_slices(table, &[Slice::of_shard(rows.plan.shard)], &exact).await?;
     for pin in pins.into_iter().filter(|pin| partitions.contains(&pin.partition)) {
         let partition = pin.partition;
+        let holds_up_child = table.definition.splits_of(partition).any(|split| pin.start < split);
         let survey = survey_log(context, table, pin).await?;
         let mut snapshots = survey.snapshots.iter();
         if let Some((start, at)) = snapshots.rfind(|(_, at)| at.after(options.history) <= now) {
-            if let Some(checked) = temporal_readers::allow_compaction(context, table, *at).await? {
+            if has_trimmed_ancestors(context, table, partition).await?
+                && let Some(checked) =
+                    temporal_readers::allow_compaction(context, table, *at).await?
+            {
                 context.host.trim(table, partition, *start, checked).await?;
             }
+        } else if survey.snapshots.is_empty() && holds_up_child {
+            events.insert(partition, u64::MAX);
         } else if survey.snapshots.is_empty() && survey.events != 0 {
             events.insert(partition, survey.events);
         }
@@ -111,6 +154,24 @@ async fn compact_owned(
     Ok(())
 }
 
+/// Returns true if no other log has an earlier row of the partition's keys. That would come back if
+/// the event that deleted it were gone.
+async fn has_trimmed_ancestors(
+    context: &Context,
+    table: &Stream,
+    partition: PartitionNumber,
+) -> Result<bool, SqlError> {
+    for (ancestor, split) in Vec::from_iter(table.definition.ancestors(partition)) {
+        let slice = Slice { count: table.definition.partitions, partition: ancestor };
+        if context.host.pin_slices(table, &[slice], &Freshness::Linearizable).await?[0].start
+            < split
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Counts the events of a partition, and finds its complete snapshots.
 async fn survey_log(
     context: &Context,
@@ -118,6 +179,8 @@ async fn survey_log(
     pin: PartitionPin,
 ) -> Result<Survey, SqlError> {
     let start = pin.start;
+    // A log never starts at a split. A reader that stands there could not tell that rows have left.
+    let splits = Vec::from_iter(table.definition.splits_of(pin.partition));
     let positions = event_columns(table);
     // The time of the append follows the offset.
     let columns = [positions.deleted, positions.snapshot, positions.offset + 1];
@@ -133,7 +196,7 @@ async fn survey_log(
             // that ends a load has 0 instead, which is after no start.
             let ended = snapshot.filter(|_| deleted == Some(true));
             match ended.map(|offset| Offset(offset.unsigned_abs())) {
-                Some(offset) if start < offset => {
+                Some(offset) if start < offset && !splits.contains(&offset) => {
                     survey.snapshots.insert(offset, Time(*time));
                 }
                 Some(_) => {}

@@ -15,9 +15,10 @@ use crate::catalog::Tables;
 use crate::context::{Context, in_memory};
 use crate::parameter_types::ParameterTypes;
 use crate::scan::table::visible;
+use crate::statements::compound;
 use crate::statements::describe;
-use crate::statements::stream::delete;
 use crate::statements::stream::insert::Target;
+use crate::statements::stream::{delete, update};
 use crate::statements::table::returning;
 use crate::statements::table::statements;
 
@@ -27,7 +28,12 @@ pub(crate) fn as_change(
     statement: Statement,
 ) -> Result<Result<Change, Statement>, SqlError> {
     Ok(match statement {
-        Statement::Change(statement) if delete::deletion(context, &statement)?.is_some() => {
+        Statement::Change(statement)
+            if matches!(*statement, ast::Statement::Truncate(_))
+                || compound::is_compound(&statement)
+                || update::of(context, &statement)?.is_some()
+                || delete::deletion(context, &statement)?.is_some() =>
+        {
             Err(Statement::Change(statement))
         }
         Statement::Change(statement) => Ok(statements::alteration(context, *statement)?),

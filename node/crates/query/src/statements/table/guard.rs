@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::meta::access::{Privilege, RowCommand};
-use alluvium_core::schema::table::{DELETED, NO_ROW};
+use alluvium_core::schema::table::{DELETED, NO_ROW, NO_VERSION};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns::OFFSET;
 use alluvium_formats::rows::partitions_of;
@@ -21,17 +21,16 @@ use arrow::datatypes::Int64Type;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use super::settling;
 use super::write::AppendedRows;
 use crate::context::Context;
 use crate::events::Keys;
 use crate::host::Freshness;
 use crate::integers::to_i64;
 use crate::statements::table::write;
+use crate::statements::transaction::commit::present;
 use crate::statements::transaction::locks;
 use crate::views::dataflow::tables::event_columns;
-
-/// A version that no row has. An event that replaces it has no effect.
-const NO_VERSION: i64 = NO_ROW - 1;
 
 /// The most times that an event is written again. In each round, some writer of its row succeeds.
 const ROUNDS_MAX: usize = 256;
@@ -80,6 +79,7 @@ impl GuardAppends for Context {
     ) -> BoxFuture<'a, Result<CheckedEvents, SqlError>> {
         async move {
             if stream.definition.schema.is_table() && events.num_rows() != 0 {
+                Box::pin(settling::settle_keys(self, stream, &events)).await?;
                 return check_table_events(self, stream, &events, skipped).await;
             }
             self.check_new_rows(stream, RowCommand::Insert, &events).await?;
@@ -95,7 +95,13 @@ impl GuardAppends for Context {
         appended: &'a [(PartitionNumber, Range<Offset>)],
     ) -> BoxFuture<'a, Result<Frontier, SqlError>> {
         async move {
-            let mut applied = outcomes(self, table, &checked, appended).await?;
+            let present = present(self, table.id).unwrap_or_else(|| Arc::clone(table));
+            let mut applied = outcomes(self, table, &present, &checked, appended).await?;
+            let has_split = present.definition.routing() != table.definition.routing();
+            if has_split {
+                locks::check_present(self, table).await?;
+            }
+            let table = if has_split { &present } else { table };
             let mut events = checked.events;
             let mut written = Frontier::default();
             for _ in 0..ROUNDS_MAX {
@@ -104,6 +110,7 @@ impl GuardAppends for Context {
                 }
                 let is_left = BooleanArray::from_iter(applied.iter().map(|applied| Some(!applied)));
                 let left = filter_record_batch(&events, &is_left)?;
+                Box::pin(settling::settle_keys(self, table, &left)).await?;
                 let again = check_table_events(self, table, &left, &[]).await?;
                 events = again.events;
                 applied =
@@ -119,13 +126,26 @@ impl GuardAppends for Context {
 async fn outcomes(
     context: &Context,
     table: &Arc<Stream>,
+    present: &Stream,
     checked: &CheckedEvents,
     appended: &[(PartitionNumber, Range<Offset>)],
 ) -> Result<Vec<bool>, SqlError> {
     let CheckedEvents { events, read_at, versions } = checked;
     let mut applied = vec![true; events.num_rows()];
     let partitions = partitions_of(&table.definition, events, 0);
-    for (partition, range) in appended {
+
+    // The events that were routed again after a split had no effect.
+    let mut appended = appended.to_vec();
+    let known = table.definition.schema.partitioning().splits.len();
+    if let Some(splits) = present.definition.schema.partitioning().splits.get(known) {
+        appended.retain(|(partition, range)| {
+            splits.get(partition.0 as usize).is_some_and(|split| range.start < *split)
+        });
+        for (row, own) in partitions.iter().enumerate() {
+            applied[row] = appended.iter().any(|(partition, _)| partition == own);
+        }
+    }
+    for (partition, range) in &appended {
         let own = (0..).zip(&partitions).filter(|(_, own)| *own == partition);
         let rows: Vec<u64> = own.map(|(row, _)| row).collect();
         let offsets = Vec::from_iter((range.start.0..range.end.0).map(Offset));

@@ -8,13 +8,15 @@
 //! transaction, and append conditional events through `write`: `guard`, for the loads of a
 //! restricted client, and `row_by_row`, during an upgrade.
 
-mod attempt;
+pub(crate) mod attempt;
 pub(crate) mod compaction;
 pub mod describe;
 pub(crate) mod guard;
 pub(crate) mod log;
+mod moves;
 pub(crate) mod returning;
 mod row_by_row;
+mod settling;
 pub(crate) mod statements;
 pub(crate) mod temporal_readers;
 mod write;
@@ -34,7 +36,9 @@ use self::returning::Returning;
 use self::statements::{Change, Verb};
 use crate::context::{Context, QueryResult, staging};
 use crate::events;
-use crate::statements::transaction::atomically;
+use crate::statements::compound;
+use crate::statements::constraints::unique;
+use crate::statements::transaction::{atomically, locks};
 
 /// The effect of a statement.
 struct Written {
@@ -54,11 +58,14 @@ pub(crate) async fn insert_rows(
     run_change(context, statements::insertion(context, table, insert, names_hidden)?).await
 }
 
-/// Runs `UPDATE` or `DELETE`.
+/// Runs `UPDATE`, `DELETE` or a [compound] statement.
 pub(crate) async fn change_rows(
     context: &Context,
     statement: ast::Statement,
 ) -> Result<QueryResult, SqlError> {
+    if compound::is_compound(&statement) {
+        return compound::run(context, &statement).await;
+    }
     run_change(context, statements::alteration(context, statement)?).await
 }
 
@@ -71,11 +78,36 @@ async fn attempt_change(context: Context, change: &Change) -> Result<QueryResult
     let returning = Box::pin(returning::returning(context, change)).await?;
     let returning = returning.as_ref();
     let memory = MemoryConsumer::new("the changed rows").register(&context.runtime().memory_pool);
-    let carried = returning.map(Returning::carried).unwrap_or_default();
+    let mut carried = returning.map(Returning::carried).unwrap_or_default();
+    if let Some(alias) = &change.moves {
+        carried.add_key(&change.table, alias);
+    }
     let mut attempts = Attempts::new(context, change, &memory, carried);
     let Written { count, returned, frontier } = if let Some(open) = staging::open(context)? {
         let prepared = Box::pin(attempts.prepare_locked(open.as_ref())).await?;
-        stage_rows(context, change, returning, &memory, prepared).await?
+        let (prepared, events) = if change.moves.is_some() {
+            Box::pin(moves::finish(context, open.as_ref(), &change.table, &prepared)).await?
+        } else {
+            let events = match change.verb {
+                Verb::Delete => events::deleting(&change.table, &prepared.rows)?,
+                Verb::Insert | Verb::Update => prepared.rows.clone(),
+            };
+            (prepared, events)
+        };
+        Box::pin(unique::enforce(
+            context,
+            open.as_ref(),
+            &change.table,
+            &events,
+            locks::options(context),
+        ))
+        .await?;
+        stage_rows(context, change, returning, &memory, prepared, events).await?
+    } else if change.moves.is_some() {
+        return Err(SqlError::unsupported(
+            "an UPDATE of the primary key needs transactions, which begin once every node is \
+             upgraded: insert the row under its new key, and delete the old one",
+        ));
     } else {
         Box::pin(row_by_row::write_rows(context, change, returning, &memory, &mut attempts)).await?
     };
@@ -96,6 +128,7 @@ async fn stage_rows(
     returning: Option<&Returning>,
     memory: &MemoryReservation,
     prepared: Prepared,
+    events: RecordBatch,
 ) -> Result<Written, SqlError> {
     // The list runs first, so that its subqueries see the table as it was.
     let count = prepared.rows.num_rows();
@@ -109,10 +142,6 @@ async fn stage_rows(
         returned = Some(results);
     }
 
-    let events = match change.verb {
-        Verb::Delete => events::deleting(&change.table, &prepared.rows)?,
-        Verb::Insert | Verb::Update => prepared.rows,
-    };
     if count != 0 {
         context.host.pace(&context.user(), own_bytes(&events)).await;
         // The transaction accounts for the rows from here on.

@@ -176,10 +176,7 @@ impl Returning {
         let mut carried = Carried::default();
         for Partner { alias, fields } in &self.partners {
             for field in fields {
-                let name = format!("carried#{}", carried.fields.len());
-                let expr = column(alias.as_deref(), field.name());
-                carried.items.push(SelectItem::ExprWithAlias { expr, alias: ident(&name) });
-                carried.fields.push(Field::new(name, field.data_type().clone(), true));
+                carried.add(alias.as_deref(), field);
             }
         }
         carried
@@ -266,6 +263,21 @@ impl Returning {
 }
 
 impl Carried {
+    /// Adds the present key of the table with this alias.
+    pub fn add_key(&mut self, table: &Stream, alias: &str) {
+        let schema = alluvium_formats::columns::query_schema(&table.definition.schema);
+        for key in &table.definition.partition_by {
+            self.add(Some(alias), schema.field(*key));
+        }
+    }
+
+    fn add(&mut self, table: Option<&str>, field: &Field) {
+        let name = format!("carried#{}", self.fields.len());
+        let expr = column(table, field.name());
+        self.items.push(SelectItem::ExprWithAlias { expr, alias: ident(&name) });
+        self.fields.push(Field::new(name, field.data_type().clone(), true));
+    }
+
     pub fn schema(&self) -> SchemaRef {
         Arc::new(Schema::new(self.fields.clone()))
     }

@@ -14,23 +14,26 @@ use std::sync::Arc;
 use alluvium_core::meta::access::{Privilege, RowCommand};
 use alluvium_core::meta::split_table_name;
 use alluvium_core::schema::table::REPLACES;
-use alluvium_core::schema::{Column, Computed};
+use alluvium_core::schema::{Column, Computed, Identity};
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns::OFFSET;
 use alluvium_formats::sql::ddl;
 use alluvium_formats::sql::dialect::Sql;
-use alluvium_sql::error::SqlError;
+use alluvium_sql::error::{SqlError, SqlState};
 use alluvium_sql::names::{TARGET, folded, folded_parts};
+use alluvium_sql::parser::pg_calls::arguments;
+use alluvium_sql::parser::stored_text;
 use alluvium_sql::parser::stream::index;
 use alluvium_sql::parser::tag::CommandTag;
 use datafusion::sql::sqlparser::ast::{
-    self, Assignment, AssignmentTarget, ConflictTarget, Expr, FromTable, Ident, OnConflictAction,
-    OnInsert, SelectItem, SetExpr, TableFactor, TableWithJoins, UpdateTableFromKind,
+    self, Assignment, AssignmentTarget, Expr, FromTable, Ident, OnConflictAction, OnInsert,
+    SelectItem, SetExpr, TableFactor, TableWithJoins, UpdateTableFromKind,
 };
 use datafusion::sql::sqlparser::parser::Parser;
 
 use crate::context::Context;
-use crate::context::insert_columns::is_default;
+use crate::context::insert_columns::{check_identities, is_default};
+use crate::statements::constraints::conflicts::Arbiter;
 use crate::statements::stream::insert::needs_key;
 
 /// The names of the tables in memory, in the schema [`TARGET`]. No stream can have such a name.
@@ -45,7 +48,10 @@ pub(crate) struct Change {
     pub proposed: Option<(ast::Insert, bool)>,
     /// The treatment of rows that exist.
     pub existing: Existing,
+    pub arbiter: Arbiter,
     pub returning: Option<ReturningList>,
+    /// The name by which an `UPDATE` knows the table, if it [sets a key](super::moves).
+    pub moves: Option<String>,
 }
 
 /// A `RETURNING` list as it was written.
@@ -121,22 +127,35 @@ pub(crate) fn insertion(
     names_hidden: bool,
 ) -> Result<Change, SqlError> {
     let aliased = Aliased::new(&table, insert.table_alias.take().map(|named| named.alias).as_ref());
+    check_identities(&mut insert, aliased.columns())?;
+    let mut arbiter = Arbiter::PrimaryKey;
     let existing = match insert.on.take() {
         None => Existing::Fail,
         Some(OnInsert::OnConflict(conflict)) => {
-            aliased.check_target(conflict.conflict_target.as_ref())?;
+            arbiter = Arbiter::of(&table, conflict.conflict_target.as_ref())?;
             match conflict.action {
                 OnConflictAction::DoNothing => Existing::Keep,
                 OnConflictAction::DoUpdate(update) => {
                     for privilege in [Privilege::Select, Privilege::Update] {
                         context.rights().on_table(privilege, &table.definition.name)?;
                     }
-                    let from = aliased.with_excluded()?;
-                    Existing::Replace(aliased.replacing(
-                        update.assignments,
-                        from,
-                        update.selection,
-                    )?)
+                    if arbiter == Arbiter::All {
+                        arbiter = Arbiter::PrimaryKey;
+                    }
+                    let from = aliased.with_excluded(&arbiter)?;
+                    let mut assigned = aliased.assigned(update.assignments)?;
+                    // Tools that set every column to the proposed value include those that are
+                    // equal anyway.
+                    let equal = aliased.compared(&arbiter);
+                    assigned
+                        .retain(|name, value| !equal.contains(&name) || !is_proposed(name, value));
+                    if let Some(name) = aliased.key().find(|key| assigned.contains_key(*key)) {
+                        return Err(SqlError::unsupported(format!(
+                            "column \"{name}\" is part of the primary key, which ON CONFLICT \
+                             cannot set: use UPDATE"
+                        )));
+                    }
+                    Existing::Replace(aliased.replacing(assigned, from, update.selection)?)
                 }
             }
         }
@@ -146,7 +165,7 @@ pub(crate) fn insertion(
     };
     let returning = insert.returning.take().map(|items| aliased.returning(items, &[]));
     let proposed = Some((insert, names_hidden));
-    Ok(Change { table, verb: Verb::Insert, proposed, existing, returning })
+    Ok(Change { table, verb: Verb::Insert, proposed, existing, arbiter, returning, moves: None })
 }
 
 /// Prepares `UPDATE` or `DELETE`.
@@ -183,8 +202,18 @@ pub(crate) fn alteration(context: &Context, statement: ast::Statement) -> Result
     let aliased = Aliased::new(&table, alias.as_ref().map(|alias| &alias.name));
     let from: Vec<_> = target.into_iter().chain(others.into_iter().flatten()).collect();
     let returning = returning.map(|items| aliased.returning(items, &from));
-    let existing = Existing::Replace(aliased.replacing(assignments, from, selection)?);
-    Ok(Change { table, verb, proposed: None, existing, returning })
+    let assigned = aliased.assigned(assignments)?;
+    let moves = aliased.key().any(|key| assigned.contains_key(key)).then(|| aliased.alias.clone());
+    let existing = Existing::Replace(aliased.replacing(assigned, from, selection)?);
+    Ok(Change {
+        table,
+        verb,
+        proposed: None,
+        existing,
+        arbiter: Arbiter::PrimaryKey,
+        returning,
+        moves,
+    })
 }
 
 fn one_table() -> SqlError {
@@ -208,20 +237,21 @@ impl<'a> Aliased<'a> {
         self.table.definition.partition_by.iter().map(|key| &self.columns()[*key].name)
     }
 
-    fn check_target(&self, target: Option<&ConflictTarget>) -> Result<(), SqlError> {
-        let Some(ConflictTarget::Columns(names)) = target else { return Ok(()) };
-        let names: Vec<String> = names.iter().map(folded).collect();
-        if names.len() == self.key().count() && self.key().all(|key| names.contains(key)) {
-            return Ok(());
+    /// Returns the columns in which a proposed row equals the row that it meets.
+    fn compared(&self, arbiter: &'a Arbiter) -> Vec<&'a String> {
+        match arbiter {
+            Arbiter::Unique(unique) => unique.columns.iter().collect(),
+            Arbiter::PrimaryKey | Arbiter::All => self.key().collect(),
         }
-        let key = Vec::from_iter(self.key().map(String::as_str)).join(", ");
-        Err(SqlError::invalid(format!("ON CONFLICT must name the primary key: ({key})")))
     }
 
     /// Returns the join of the existing rows with the proposed ones.
-    fn with_excluded(&self) -> Result<Vec<TableWithJoins>, SqlError> {
+    fn with_excluded(&self, arbiter: &'a Arbiter) -> Result<Vec<TableWithJoins>, SqlError> {
         let alias = quoted(&self.alias);
-        let equal = self.key().map(|key| format!("{alias}.{0} = excluded.{0}", quoted(key)));
+        let operator = if *arbiter == Arbiter::PrimaryKey { "=" } else { "IS NOT DISTINCT FROM" };
+        let columns = self.compared(arbiter).into_iter();
+        let equal =
+            columns.map(|key| format!("({alias}.{0} {operator} excluded.{0})", quoted(key)));
         let text = format!(
             "{TARGET}.\"{EXISTING}\" AS {alias} JOIN {TARGET}.\"{EXCLUDED}\" AS excluded ON {}",
             Vec::from_iter(equal).join(" AND ")
@@ -236,12 +266,11 @@ impl<'a> Aliased<'a> {
     /// Returns the statement that computes the new rows.
     fn replacing(
         &self,
-        assignments: Vec<Assignment>,
+        mut assigned: BTreeMap<String, Expr>,
         from: Vec<TableWithJoins>,
         selection: Option<Expr>,
     ) -> Result<Box<ast::Insert>, SqlError> {
         // Select the assigned or the present value of each column, and then the version.
-        let mut assigned = self.assigned(assignments)?;
         let mut names = Vec::new();
         let mut items = Vec::new();
         let is_generated =
@@ -277,15 +306,9 @@ impl<'a> Aliased<'a> {
         for Assignment { target, value } in assignments {
             let pairs = match (target, value) {
                 (AssignmentTarget::ColumnName(name), value) => vec![(name, value)],
-                (AssignmentTarget::Tuple(names), Expr::Tuple(values))
-                    if names.len() == values.len() =>
-                {
+                (AssignmentTarget::Tuple(names), row) => {
+                    let values = fields_of(&row, names.len())?;
                     names.into_iter().zip(values).collect()
-                }
-                (AssignmentTarget::Tuple(_), _) => {
-                    return Err(SqlError::unsupported(
-                        "SET (…) takes one value for each column: (a, b) = (1, 2)",
-                    ));
                 }
             };
             for (name, value) in pairs {
@@ -304,29 +327,59 @@ impl<'a> Aliased<'a> {
     }
 }
 
+/// Returns the value of each column for `SET (…) = row`.
+fn fields_of(row: &Expr, width: usize) -> Result<Vec<Expr>, SqlError> {
+    let fields = match row {
+        Expr::Tuple(values) => values.clone(),
+        Expr::Subquery(query) => {
+            let names = Vec::from_iter((0..width).map(|index| format!("\"field#{index}\"")));
+            let mut fields = Vec::new();
+            for name in &names {
+                let text =
+                    format!("SELECT {name} FROM (SELECT 1) AS \"row#\" ({})", names.join(", "));
+                let mut field = parser(&text)?.parse_query()?;
+                if let SetExpr::Select(select) = field.body.as_mut()
+                    && let TableFactor::Derived { subquery, .. } = &mut select.from[0].relation
+                {
+                    subquery.clone_from(query);
+                }
+                fields.push(Expr::Subquery(field));
+            }
+            fields
+        }
+        other => arguments(other, "row").into_iter().flatten().cloned().collect(),
+    };
+    if fields.len() != width {
+        return Err(SqlError::syntax("SET (…) takes one value for each column: (a, b) = (1, 2)"));
+    }
+    Ok(fields)
+}
+
+/// Returns true if a value is `excluded.column`.
+fn is_proposed(column: &str, value: &Expr) -> bool {
+    matches!(value, Expr::CompoundIdentifier(path) if path.iter().map(folded).eq(["excluded", column]))
+}
+
 /// Checks an assignment and spells out `DEFAULT`. Returns `None` if it changes nothing.
 fn value_of(column: &Column, value: Expr) -> Result<Option<Expr>, SqlError> {
     let name = &column.name;
-    // Tools that set every column to the proposed value include the key.
-    let is_proposed = matches!(&value, Expr::CompoundIdentifier(path)
-        if path.iter().map(folded).eq(["excluded", name.as_str()]));
     match &column.options.computed {
-        _ if column.options.is_key && is_proposed => Ok(None),
-        _ if column.options.is_key => Err(SqlError::unsupported(format!(
-            "column \"{name}\" is part of the primary key and cannot be set: insert the row under \
-             its new key, and delete the old one"
-        ))),
+        _ if column.options.identity == Some(Identity::Always) && !is_default(&value) => {
+            let reason =
+                format!("column \"{name}\" is GENERATED ALWAYS, and can only be set to DEFAULT");
+            Err(SqlError::invalid(reason).with_state(SqlState::GeneratedAlways))
+        }
         Some(Computed::Generated(_)) if is_default(&value) => Ok(None),
         Some(Computed::Generated(_)) => {
             Err(SqlError::invalid(format!("column \"{name}\" is generated and cannot be set")))
         }
         _ if !is_default(&value) => Ok(Some(value)),
-        Some(Computed::Default(text)) => Ok(Some(parser(text)?.parse_expr()?)),
+        Some(Computed::Default(text)) => Ok(Some(stored_text::parse(text)?)),
         None => Ok(Some(Expr::value(ast::Value::Null))),
     }
 }
 
-pub(super) fn quoted(name: &str) -> String {
+pub(crate) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 

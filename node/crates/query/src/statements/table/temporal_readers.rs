@@ -64,7 +64,7 @@ pub(crate) fn notices(plan: &DataflowPlan) -> BTreeSet<String> {
 }
 
 /// Returns the streams whose events some generation of a view joins with a table.
-fn joined_streams(context: &Context, table: StreamId) -> Vec<Arc<Stream>> {
+pub(crate) fn joined_streams(context: &Context, table: StreamId) -> Vec<Arc<Stream>> {
     let (streams, views) = context.host.catalogs();
     let generations = views.values().flat_map(|entry| entry.next.iter().chain([&entry.current]));
     let mut found = BTreeMap::new();

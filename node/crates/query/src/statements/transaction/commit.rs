@@ -10,8 +10,9 @@ use alluvium_sql::error::{ErrorKind, SqlError, SqlState};
 use super::{UPSERT_DELAYS, locks};
 use crate::context::Context;
 use crate::host::transactions::{Commit, LockOptions, OpenTransaction, PendingWrite};
+use crate::statements::constraints::unique;
 use crate::statements::stream::delete;
-use crate::transaction::buffer::Buffer;
+use crate::transaction::buffer::{Buffer, check_enforced};
 use crate::transaction::{WriteState, Writes};
 
 /// The longest wait for a lost lock. Its new holder is likely to change the row anyway.
@@ -27,9 +28,19 @@ pub(crate) async fn commit_events(
     open.check()?;
     let mut pending = Vec::new();
     for buffer in writes.buffers.values_mut().filter(|buffer| buffer.has_writes()) {
+        // The writer of a stream holds no lock for which a new constraint would have waited.
+        if !buffer.stream().definition.schema.is_table()
+            && let Some(present) = present(context, buffer.stream().id)
+        {
+            check_enforced(buffer.stream(), &present)?;
+        }
         let events = buffer.final_events()?;
         if events.num_rows() != 0 {
             let stream = Arc::clone(buffer.stream());
+            if stream.definition.schema.is_raw() {
+                // The stream may have become a mirror since the statement that wrote to it.
+                context.check_not_copy(&stream.definition.name)?;
+            }
             pending.push(PendingWrite { stream, events: vec![events] });
         }
     }
@@ -94,6 +105,10 @@ async fn lock_again(
         ))
     };
     let table = present(context, buffer.stream().id).ok_or_else(conflict)?;
+    // Once rows have moved to new partitions, equal versions prove nothing.
+    if table.definition.settled_partitions() != buffer.stream().definition.settled_partitions() {
+        return Err(conflict());
+    }
     buffer.convert_to(&table)?;
     let reads = buffer.first_reads()?;
     let locked_at = match locks::lock(context, open, &table, &reads, options).await {
@@ -102,7 +117,21 @@ async fn lock_again(
     };
     let changed =
         locks::changed_rows(context, &table, &reads, &Frontier::default(), locked_at).await?;
-    if changed.true_count() == 0 { Ok(()) } else { Err(conflict()) }
+    if changed.true_count() != 0 {
+        return Err(conflict());
+    }
+    if table.definition.schema.uniques().next().is_none() {
+        return Ok(());
+    }
+    // Another transaction may have taken a unique value while its lock was lost.
+    match unique::enforce(context, open, &table, &buffer.current_events()?, options).await {
+        Err(error)
+            if matches!(error.state(), SqlState::LockNotAvailable | SqlState::UniqueViolation) =>
+        {
+            Err(conflict())
+        }
+        outcome => outcome,
+    }
 }
 
 /// Returns the present definition of a stream, which may have been renamed.

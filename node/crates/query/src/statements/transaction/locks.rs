@@ -4,18 +4,20 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_core::ids::PartitionNumber;
 use alluvium_core::schema::table::{NO_ROW, REPLACES};
 use alluvium_core::stream::{Frontier, Stream};
-use alluvium_formats::columns::OFFSET;
+use alluvium_formats::columns::{OFFSET, PARTITION};
 use alluvium_sql::error::SqlError;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
-use arrow::datatypes::Int64Type;
+use arrow::datatypes::{Int32Type, Int64Type};
 
 use crate::context::stored::Found;
 use crate::context::{Context, keyed_rows};
 use crate::events::Keys;
 use crate::host::transactions::{LockOptions, OpenTransaction};
 use crate::host::{Freshness, HostError};
+use crate::integers::to_i64;
 use crate::transaction::overlay;
 
 /// Returns the options with which a statement locks rows.
@@ -67,6 +69,7 @@ pub(crate) async fn check_present(context: &Context, table: &Stream) -> Result<(
         let now = &present.definition.schema;
         (present.id, now.columns(), now.stored_columns())
             == (table.id, schema.columns(), schema.stored_columns())
+            && now.constraints() == schema.constraints()
     });
     if is_same { Ok(()) } else { Err(HostError::StreamChanged { name: name.clone() }.into()) }
 }
@@ -123,8 +126,17 @@ pub(crate) async fn changed_rows(
     let freshness = Freshness::AtLeast(vec![(table.id, locked_at)]);
     let (rows, _) = current_rows(context, table, &keys, &freshness).await?;
     let found = Keys::of(table, &rows)?;
-    let versions: HashMap<&[u8], Option<i64>> =
-        found.iter().zip(rows[OFFSET].as_primitive::<Int64Type>()).collect();
+
+    let settled_partitions = table.definition.settled_partitions();
+    // A row that has moved to a new partition may have got its former offset there.
+    let partitions = rows[PARTITION].as_primitive::<Int32Type>().values().iter();
+    let versions =
+        partitions.zip(rows[OFFSET].as_primitive::<Int64Type>()).map(|(partition, offset)| {
+            let partition = PartitionNumber(partition.unsigned_abs());
+            let read_end = to_i64(read_at.0.get(&partition).copied().unwrap_or_default());
+            offset.filter(|offset| partition.0 < settled_partitions || *offset < read_end)
+        });
+    let versions: HashMap<&[u8], Option<i64>> = found.iter().zip(versions).collect();
     let read = keys.iter().zip(events[REPLACES].as_primitive::<Int64Type>());
     let has_changed = read.map(|(key, read)| {
         let present = versions.get(key).copied().unwrap_or(Some(NO_ROW));

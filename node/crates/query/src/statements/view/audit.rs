@@ -132,8 +132,7 @@ pub(crate) async fn audit(context: &Context, name: &str) -> Result<QueryResult, 
     for part in parts {
         let pin = pins.iter().find(|pin| pin.partition == part.partition);
         let pin = pin.ok_or_else(|| SqlError::internal("a partition was not pinned"))?;
-        let lineage = view.lineage.as_deref();
-        findings.push(audit_part(context, &compiled, maintained, lineage, part, pin).await?);
+        findings.push(audit_part(context, &compiled, maintained, &view, part, pin).await?);
     }
     let mut answer = QueryResult::of(table(&findings)?, CommandTag::AuditView);
     answer.as_of = vec![(maintained.stream.definition.name.clone(), as_of)];
@@ -145,7 +144,7 @@ async fn audit_part(
     context: &Context,
     compiled: &CompiledView,
     maintained: &Maintained,
-    lineage: Option<&Lineage>,
+    view: &View,
     part: ViewPartition,
     pin: &PartitionPin,
 ) -> Result<Finding, SqlError> {
@@ -156,9 +155,12 @@ async fn audit_part(
     }
     let damage = (part.digest != part.digest_read)
         .then(|| format!("{WRONG_DIGEST} {:032x}", part.digest_read));
+    let is_compacted = context.is_compacted_since(maintained.stream.id, view.id);
+    let compacted = is_compacted.then(|| "the topic has been compacted".to_owned());
+    let lineage = view.lineage.as_deref();
     let counts_deleted = lineage.filter(|lineage| lineage.counts_deleted);
     let counts_deleted = counts_deleted.map(|_| "the view still counts deleted events".to_owned());
-    let missing = missing(definition, &part, pin).or(counts_deleted);
+    let missing = missing(definition, &part, pin).or(counts_deleted).or(compacted);
     let state = concat_batches(&definition.group_schema(), &part.batches).map_err(broken)?;
     let recomputed = recompute(context, compiled, maintained, &part, pin).await?;
     let events = if missing.is_some() { Events::Remaining } else { Events::All };

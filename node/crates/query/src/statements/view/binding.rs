@@ -23,8 +23,8 @@ use crate::views::{CompiledView, ViewCompiler, query_text};
 pub(crate) struct Binder {
     /// The compiler has its own cache, because it sees catalogs that may never exist.
     compiler: ViewCompiler,
-    streams: StreamCatalog,
-    views: ViewCatalog,
+    pub(super) streams: StreamCatalog,
+    pub(super) views: ViewCatalog,
 }
 
 impl Binder {
@@ -34,6 +34,10 @@ impl Binder {
         views: ViewCatalog,
     ) -> Binder {
         Binder { compiler: compiler.for_trial(), streams, views }
+    }
+
+    pub(super) fn compile(&self, view: &ViewDefinition) -> Result<Arc<CompiledView>, SqlError> {
+        self.compiler.compile(view, &self.streams, &self.views)
     }
 
     /// Returns the generations that read a table directly.
@@ -237,7 +241,7 @@ fn altered(schema: &StreamSchema, change: SchemaChange) -> Result<StreamSchema, 
 }
 
 /// Returns the index in `new` of the column at `index` in `old`, unless it was dropped.
-fn position_in(new: &StreamSchema, old: &StreamSchema, index: usize) -> Option<usize> {
+pub(super) fn position_in(new: &StreamSchema, old: &StreamSchema, index: usize) -> Option<usize> {
     let stored = &old.stored_columns()[index].name;
     new.stored_columns().iter().position(|column| column.name == *stored)
 }
@@ -296,7 +300,7 @@ fn like_before(
     Ok(view.query)
 }
 
-fn names(view: &CompiledView) -> Vec<String> {
+pub(super) fn names(view: &CompiledView) -> Vec<String> {
     view.schema.fields().iter().map(|field| field.name().clone()).collect()
 }
 

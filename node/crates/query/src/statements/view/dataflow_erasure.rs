@@ -103,6 +103,14 @@ pub(crate) async fn plan(
             continue;
         }
 
+        // The copies of a shard would send different rows if some read the events after they are
+        // hidden.
+        if dataflow.has_stages() {
+            let pins = context.pin_sources(&dataflow, &Freshness::Linearizable).await?;
+            let shards = context.shards(&Arc::new(view.clone()), &dataflow);
+            Box::pin(shards.flush_rounds(&frontiers(&dataflow, &pins))).await?;
+        }
+
         // Some copy must have read the events that leave a trace, before they are hidden.
         let mut counted = Frontier::default();
         let rereads = effect.plan.rereads && dataflow.graph.can_reread();
@@ -154,7 +162,10 @@ impl Plan {
             return Ok(());
         };
         // Each shard would subtract all copies of a row.
-        if found.is_empty() || !dataflow.graph.can_erase_rows() || dataflow.shards().is_some() {
+        if found.is_empty()
+            || !dataflow.graph.can_erase_rows()
+            || view.definition.options.has_filtered_shards()
+        {
             return Ok(());
         }
         if (keys_left as u64) < found.events() {
@@ -179,7 +190,7 @@ impl Plan {
 
 /// Returns true if a dataflow would refuse to erase these keys, once retention has deleted events.
 pub(super) fn is_unsearchable(plan: &DataflowPlan, stream: StreamId, keys: &NamedKeys) -> bool {
-    let expires = |stream: &Stream| stream.definition.retention.is_some();
+    let expires = |stream: &Stream| stream.definition.expires();
     effect_on(plan, stream, None, Some(keys), &expires).is_err()
 }
 

@@ -84,14 +84,18 @@ pub(super) fn readers_with_history(context: &Context, name: &str) -> Vec<String>
     names
 }
 
-/// Checks that the view `name` may get a new generation, with which the dataflows that contain it
-/// start over. Returns a notice for each that loses events.
+/// Checks that a view may get a new generation. Unless that only adds columns, the dataflows that
+/// contain it start over. Returns a notice for each that loses events.
 pub(super) fn check_readers(
     context: &Context,
-    name: &str,
+    definition: &ViewDefinition,
     loss: HistoryLoss,
 ) -> Result<Vec<String>, SqlError> {
+    let name = &definition.name;
     let mut notices = Vec::new();
+    if definition.options.extends.is_some() {
+        return Ok(notices);
+    }
     for reader in readers_with_history(context, name) {
         if loss == HistoryLoss::Refused {
             return Err(SqlError::invalid(format!(
@@ -229,7 +233,7 @@ fn irreplaceable_readers<'a>(
     readers
 }
 
-fn fingerprint(compiled: Result<Arc<CompiledView>, SqlError>) -> Option<u64> {
+pub(super) fn fingerprint(compiled: Result<Arc<CompiledView>, SqlError>) -> Option<u64> {
     let compiled = compiled.ok()?;
     compiled.dataflow.as_ref().map(|plan| plan.fingerprint)
 }

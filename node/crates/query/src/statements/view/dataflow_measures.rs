@@ -96,10 +96,11 @@ pub(super) fn explain(view: &View, compiled: &CompiledView, rows: &mut [ExplainR
 
 /// Returns true if two definitions have other queries, and at most other indexes or another change
 /// log.
-fn differs_only_in_query(former: &ViewDefinition, definition: &ViewDefinition) -> bool {
+pub(super) fn differs_only_in_query(former: &ViewDefinition, definition: &ViewDefinition) -> bool {
     let options = |view: &ViewDefinition| ViewOptions {
         indexes: Vec::new(),
         change_log: None,
+        extends: None,
         ..view.options.clone()
     };
     former.query != definition.query
@@ -147,7 +148,7 @@ async fn watermarks(
     if !plan.graph.has_horizon() {
         return Ok(Progress::default());
     }
-    // Each shard reads all events, so the marks of one hold for all.
+    // All shards have the same marks after a round.
     let rows = RowsTable::new(Arc::new(view.clone()), Arc::clone(plan));
     let reading =
         context.read_reached(&rows, Box::pin(context.reach(&rows, pins)).await?, pins).await?;

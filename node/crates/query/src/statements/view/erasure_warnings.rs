@@ -16,7 +16,7 @@ use crate::views::CompiledView;
 /// Returns the warnings about a view, one for each stream with a retention.
 pub(super) fn of_view(name: &str, compiled: &CompiledView) -> Vec<String> {
     let mut streams = streams_of(compiled);
-    streams.retain(|stream| stream.definition.retention.is_some());
+    streams.retain(|stream| stream.definition.expires());
     streams.into_iter().filter_map(|stream| warning(name, compiled, stream)).collect()
 }
 

@@ -196,6 +196,15 @@ async fn was_written_by(
     Ok(false)
 }
 
+/// Returns true if a view may need healing, for which its present state is the evidence.
+pub(super) fn is_suspect(context: &Context, view: &View) -> Result<bool, SqlError> {
+    let (streams, views) = context.host.catalogs();
+    let binder = Binder::new(&context.compiler, Arc::clone(&streams), Arc::clone(&views));
+    let mut unbound = Vec::from_iter(views.values().map(|entry| entry.current.as_ref()));
+    unbound.retain(|view| context.host.may_be_unbound(view));
+    Ok(!reached(view, &views, &suspects(&binder, &streams, &unbound)?).is_empty())
+}
+
 /// Returns true if the state of a view is intact, and known to differ from its query.
 async fn differs(
     context: &Context,

@@ -68,7 +68,7 @@ pub(crate) async fn check_rebuild(
     };
     let notice = lost.map(|lost| lost.of(view).lose(loss)).transpose()?;
     let mut notices = Vec::from_iter(notice);
-    notices.extend(dataflow_history::check_readers(context, &view.definition.name, loss)?);
+    notices.extend(dataflow_history::check_readers(context, &view.definition, loss)?);
     Ok(notices)
 }
 
@@ -240,7 +240,7 @@ impl Deleted<'_> {
 
 /// Returns true if events of the stream may have expired. Any `ALTER` may have removed a retention.
 pub(super) fn may_have_expired(stream: &Stream) -> bool {
-    stream.definition.retention.is_some() || stream.definition.schema.version() != 0
+    stream.definition.expires() || stream.definition.schema.version() != 0
 }
 
 /// Returns true if a fold drops its old windows, and so may have dropped all with deleted events.

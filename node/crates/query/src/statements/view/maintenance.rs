@@ -14,7 +14,7 @@ use alluvium_sql::error::SqlError;
 use super::layers::Layers;
 use crate::context::Context;
 use crate::views::compile::{CompiledView, ReferencedView};
-use crate::views::dataflow::{clock, temporal};
+use crate::views::dataflow::{clock, is_beyond_version_10, temporal};
 
 /// Compiles the definition of a new view.
 ///
@@ -36,8 +36,17 @@ pub(super) fn compile(
     let mut as_dataflow = definition.clone();
     as_dataflow.options.dataflow = true;
 
+    let compiled = compile(definition).or_else(|error| {
+        // These options need state, which a view over plain views has only as a dataflow.
+        let mut bare = definition.clone();
+        bare.options.retention = None;
+        bare.options.idle_after = None;
+        let becomes_dataflow = bare != *definition
+            && compile(&bare).is_ok_and(|compiled| scans_at_each_read(&bare, &compiled, views));
+        if becomes_dataflow { compile(&as_dataflow) } else { Err(error) }
+    })?;
+
     // Indexes and a change log need stored rows.
-    let compiled = compile(definition)?;
     let has_rows = definition.options.needs_rows();
     if has_rows
         && compiled.dataflow.is_none()
@@ -147,6 +156,11 @@ fn check_cluster_version(
         let too_low = ClusterVersionTooLow { what, needed: TIME_IN_VIEWS, spoken };
         return Err(SqlError::unavailable(too_low));
     }
+    if compiled.dataflow.is_some() && is_beyond_version_10(compiled.plan.query())? {
+        let what = "this aggregate or series in a materialized view";
+        let too_low = ClusterVersionTooLow { what, needed: DATAFLOW_HISTORY, spoken };
+        return Err(SqlError::unavailable(too_low));
+    }
     // A dataflow contains the views that it reads, so replacing one of those counts too.
     let definitions = views.values().map(|entry| &entry.current.definition);
     let mut dataflows = definitions.filter(|view| view.options.dataflow);
@@ -154,7 +168,7 @@ fn check_cluster_version(
         dataflows.any(|view| below(&view.reads, views, |_| true).contains(&definition.name));
     let streams = context.host.catalog();
     let inputs = Inputs::of(&compiled.reads, &streams, views);
-    let expires = inputs.streams.iter().any(|stream| stream.definition.retention.is_some());
+    let expires = inputs.streams.iter().any(|stream| stream.definition.expires());
     if expires && (is_inlined || compiled.dataflow.is_some()) {
         let what = "a dataflow over a stream with a retention";
         let too_low = ClusterVersionTooLow { what, needed: DATAFLOW_HISTORY, spoken };

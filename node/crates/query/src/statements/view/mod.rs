@@ -3,6 +3,7 @@
 pub(crate) mod audit;
 pub(crate) mod binding;
 pub(crate) mod change_log;
+mod containment;
 mod dataflow_audit;
 pub(crate) mod dataflow_erasure;
 pub(crate) mod dataflow_history;
@@ -10,6 +11,7 @@ mod dataflow_measures;
 mod deleted_rows;
 pub(crate) mod erasure;
 pub(crate) mod erasure_warnings;
+mod explain_stages;
 mod fold_erasure;
 pub(crate) mod healing;
 pub mod history;
@@ -17,17 +19,21 @@ mod layers;
 mod maintenance;
 mod measures;
 mod readers;
+pub(crate) mod shards;
 pub(crate) mod stored_plans;
 mod unsearchable;
 pub(crate) mod upgrade;
+pub(crate) mod widening;
 
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::index::IndexColumn;
+use alluvium_core::meta::version::CONSTANT_VIEWS;
 use alluvium_core::view::{Dialect, OnError, View, ViewCatalog, ViewDefinition};
 use alluvium_formats::sql::ddl::retention_text;
-use alluvium_sql::error::SqlError;
+use alluvium_sql::error::type_names::in_sql;
+use alluvium_sql::error::{SqlError, literals};
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_sql::parser::view::{HistoryLoss, ViewStatement};
 use alluvium_sql::settings::UTC;
@@ -42,6 +48,7 @@ use crate::context::{Context, QueryResult};
 use crate::host::{HostError, ViewChange, outdated_notice};
 use crate::rights::Rights;
 use crate::statements::access::policies;
+use crate::statements::stream::growth;
 use crate::statements::table::temporal_readers;
 use crate::views::compile::CompiledView;
 use crate::views::{ExplainRow, query_text, validation};
@@ -60,7 +67,11 @@ pub(crate) async fn run_view_statement(
             loss,
         } => {
             definition.dialect = dialect.unwrap_or_else(|| default_dialect(context));
-            create_view(context, *definition, columns, if_not_exists, or_replace, loss).await
+            let done =
+                create_view(context, *definition, columns, if_not_exists, or_replace, loss).await?;
+            // Notices quote operators of the plan.
+            let notices = done.notices.iter().map(|notice| in_sql(notice)).collect();
+            Ok(QueryResult { notices, ..done })
         }
 
         ViewStatement::Show => {
@@ -72,7 +83,13 @@ pub(crate) async fn run_view_statement(
             let compiled = context.compiled_view(&name)?;
             let mut rows = compiled.explanation.clone();
             if let Some(entry) = context.host.views().get(&name) {
-                add_state_sizes(context, entry.current.id, &mut rows);
+                match compiled.dataflow.as_ref().filter(|plan| plan.has_stages()) {
+                    Some(plan) => {
+                        Box::pin(explain_stages::add(context, &entry.current, plan, &mut rows))
+                            .await
+                    }
+                    None => add_state_sizes(context, entry.current.id, &mut rows),
+                }
                 measures::explain(&entry.current, &mut rows);
                 dataflow_measures::explain(&entry.current, &compiled, &mut rows);
                 for (companion, _) in context.companions(&entry.current, false) {
@@ -126,11 +143,11 @@ pub(crate) async fn create_view(
         name_columns(context, &mut definition, columns)?;
     }
     let mut done = QueryResult::done(tag);
-    let compiled = maintenance::compile(context, &definition, &catalog, &views, &mut done.notices)?;
+    let compiled = shards::compile(context, &mut definition, &catalog, &views, &mut done.notices)?;
     context.check_view_rows(&compiled.reads)?;
     alluvium_dialect::bytea::check_view(compiled.plan.query())?;
     if definition.materialized {
-        check_new(&compiled)?;
+        check_new(&compiled).and_then(|()| check_constant(context, &compiled))?;
     }
     if definition.options.change_log.is_some() {
         change_log::check_columns(&compiled.schema)?;
@@ -149,6 +166,7 @@ pub(crate) async fn create_view(
     done.notices.extend(compiled.dataflow.as_ref().and_then(|plan| plan.growth_notice(&name)));
     done.notices.extend(maintenance::retention_notices(&definition, &compiled, &views));
     done.notices.extend(erasure_warnings::of_view(&name, &compiled));
+    done.notices.extend(growth::offset_notice(&definition, &catalog));
     done.notices.extend(finality_notice(&definition, &compiled));
     done.notices.extend(compiled.dataflow.iter().flat_map(|plan| temporal_readers::notices(plan)));
     if compiled.is_outdated {
@@ -176,6 +194,10 @@ pub(crate) async fn create_view(
             )?;
         }
         dataflow_history::check_mirrors(context, &definition)?;
+        Box::pin(containment::check(context, &entry.current.definition, &definition, loss)).await?;
+        if readers::keep_their_plans(context, (&entry.current, &known), (&definition, &compiled)) {
+            definition.options.extends = Some(entry.current.id);
+        }
         let heir = replace_with_heir(context, &entry.current, &known, &definition, &compiled, loss);
         if let Some(notices) = Box::pin(heir).await? {
             done.notices.extend(notices);
@@ -193,7 +215,7 @@ pub(crate) async fn create_view(
         {
             Succession::Build { notice } => {
                 done.notices.extend(notice);
-                done.notices.extend(dataflow_history::check_readers(context, &name, loss)?);
+                done.notices.extend(dataflow_history::check_readers(context, &definition, loss)?);
             }
             Succession::Keep => {
                 // A build in progress would replace the definition that was just asked for.
@@ -224,10 +246,9 @@ async fn replace_with_heir(
     compiled: &CompiledView,
     loss: HistoryLoss,
 ) -> Result<Option<Vec<String>>, SqlError> {
-    let name = &definition.name;
     let of_fold = measures::inherit(context, view, known, definition, compiled, loss).await?;
     if let Some((heir, mut notices)) = of_fold {
-        notices.extend(dataflow_history::check_readers(context, name, loss)?);
+        notices.extend(dataflow_history::check_readers(context, definition, loss)?);
         context.host.replace_with_heir(heir, definition.clone()).await?;
         return Ok(Some(notices));
     }
@@ -238,7 +259,7 @@ async fn replace_with_heir(
     }
     let of_dataflow = dataflow_measures::inherit(context, view, known, definition).await?;
     let Some((heir, mut notices)) = of_dataflow else { return Ok(None) };
-    notices.extend(dataflow_history::check_readers(context, name, loss)?);
+    notices.extend(dataflow_history::check_readers(context, definition, loss)?);
     context.host.replace_dataflow(heir).await?;
     Ok(Some(notices))
 }
@@ -420,6 +441,16 @@ pub(crate) fn check_new(compiled: &CompiledView) -> Result<(), SqlError> {
     validation::ordered_windows(compiled.plan.logical(), one_group)
 }
 
+fn check_constant(context: &Context, compiled: &CompiledView) -> Result<(), SqlError> {
+    if compiled.reads.is_empty() && context.host.cluster_version() < CONSTANT_VIEWS {
+        return Err(SqlError::unsupported(
+            "a materialized view that reads no stream and no view needs all nodes upgraded: use \
+             CREATE VIEW (without MATERIALIZED)",
+        ));
+    }
+    Ok(())
+}
+
 /// Rejects a replacement that changes the kind of view or creates a cycle.
 fn check_replaced(
     definition: &ViewDefinition,
@@ -446,7 +477,7 @@ fn check_replaced(
 
 fn explain(rows: &[ExplainRow]) -> Result<RecordBatch, SqlError> {
     Rows::default()
-        .add("operator", text(rows.iter().map(|row| row.operator.clone())))
+        .add("operator", text(rows.iter().map(|row| literals::in_sql(&row.operator).into_owned())))
         .add("how", text(rows.iter().map(|row| row.how.text().into())))
         .add("why", text(rows.iter().map(|row| row.why.clone())))
         .build()

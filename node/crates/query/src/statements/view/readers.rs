@@ -6,11 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use alluvium_core::meta::holds::Inputs;
+use alluvium_core::meta::layers::Layering;
+use alluvium_core::meta::version::SHARED_STATE;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_sql::error::SqlError;
 
+use super::dataflow_history::fingerprint;
+use super::dataflow_measures::differs_only_in_query;
 use crate::context::Context;
 use crate::views::CompiledView;
+use crate::views::dataflow::extension::extends;
 
 /// Checks the columns of `definition`, which compiles to `compiled` and replaces `known`.
 pub(super) fn check_columns(
@@ -63,4 +69,45 @@ pub(super) fn check_columns(
         }
     }
     Ok(())
+}
+
+/// Returns true if dataflows contain `view`, which compiles to `known`, and all keep their plans
+/// because its replacement only adds columns.
+pub(super) fn keep_their_plans(
+    context: &Context,
+    (view, known): (&View, &CompiledView),
+    (definition, compiled): (&ViewDefinition, &CompiledView),
+) -> bool {
+    if context.host.cluster_version() < SHARED_STATE
+        || known.reads != compiled.reads
+        || !differs_only_in_query(&view.definition, definition)
+        || !extends(compiled.plan.query(), known.plan.query())
+    {
+        return false;
+    }
+
+    // Make the catalog that follows the switch.
+    let (streams, views) = context.host.catalogs();
+    let mut trial = BTreeMap::clone(&views);
+    let Some(entry) = trial.get_mut(&definition.name) else { return false };
+    entry.current = Arc::new(View { definition: definition.clone(), plan: None, ..view.clone() });
+    let trial = Arc::new(trial);
+
+    // A reader without a stored plan may get other operators.
+    let generations = views.values().flat_map(|entry| entry.next.iter().chain([&entry.current]));
+    let readers = Vec::from_iter(generations.filter(|reader| {
+        let own = &reader.definition;
+        own.options.dataflow
+            && Layering::of(own, &streams, &views) != Layering::Derived
+            && Inputs::of_state(own, &streams, &views)
+                .views
+                .iter()
+                .any(|it| it.current.id == view.id)
+    }));
+    let compiler = context.compiler.for_trial();
+    !readers.is_empty()
+        && readers.iter().all(|reader| {
+            let present = fingerprint(context.compiler.compiled(reader, &streams, &views));
+            present.is_some() && present == fingerprint(compiler.compiled(reader, &streams, &trial))
+        })
 }

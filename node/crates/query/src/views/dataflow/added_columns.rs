@@ -19,24 +19,30 @@ use super::text_fingerprint;
 /// Adapts the plan of a table to the state whose progress has the fingerprint `stored`. Changes
 /// nothing unless that state was built with only some leading columns of the table.
 pub(super) fn adapt(
-    mut plan: DataflowPlan,
+    plan: DataflowPlan,
     table: &Stream,
     stored: u64,
 ) -> Result<DataflowPlan, SqlError> {
-    let schema = &table.definition.schema;
-    let width = schema.own_columns().len();
     if stored == plan.text_fingerprint {
         return Ok(plan);
     }
 
     // Find the number of columns with which the state was built.
-    let mut candidates =
-        former_widths(table).map(|built| (built, text_fingerprint::of_growing_table(table, built)));
-    let Some((built, texts)) = candidates.find(|(_, texts)| texts.contains(&stored)) else {
-        return Ok(plan);
-    };
+    let is_stored =
+        |built: &usize| text_fingerprint::of_growing_table(table, *built).contains(&stored);
+    built_with(plan, table, former_widths(table).find(is_stored))
+}
 
-    // Store the others as added columns.
+/// Stores the columns after the first `built` as added ones.
+pub(super) fn built_with(
+    mut plan: DataflowPlan,
+    table: &Stream,
+    built: Option<usize>,
+) -> Result<DataflowPlan, SqlError> {
+    let Some(built) = built else { return Ok(plan) };
+    let schema = &table.definition.schema;
+    let width = schema.own_columns().len();
+    let texts = text_fingerprint::of_growing_table(table, built);
     let layout = Layout::new(schema);
     let mut added = Vec::new();
     for column in built..width {
@@ -53,8 +59,6 @@ pub(super) fn adapt(
 /// Returns the numbers of leading columns that may once have been all columns of a table.
 fn former_widths(table: &Stream) -> Range<usize> {
     let schema = &table.definition.schema;
-    let stored = &schema.stored_columns()[..schema.own_columns().len()];
-    // The stored name of an added column has the version that added it, after a `#`.
-    let first_added = stored.iter().position(|column| column.name.contains('#'));
-    first_added.unwrap_or(stored.len())..stored.len()
+    let width = schema.own_columns().len();
+    schema.first_added_column().unwrap_or(width)..width
 }

@@ -1,16 +1,19 @@
 //! The graph under construction.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
 use alluvium_dataflow::plan::{Layers, Note, Scan};
+use alluvium_dialect::numbers::as_written;
 use alluvium_dialect::original::scalar_subquery::has_subquery;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
 use alluvium_views::dataflow::{Node, NodeId, Operator, SortKey, nullable};
 use alluvium_views::fold::Evaluate;
 use arrow::datatypes::{Field, FieldRef, SchemaRef};
 use arrow::error::ArrowError;
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, lit};
@@ -25,6 +28,11 @@ use crate::views::fold::maintained_part::{Physical, text};
 
 /// The maximum number of operators in a dataflow.
 const NODES_MAX: usize = 4_096;
+
+/// The start of the names that the optimizer gives to repeated expressions.
+const SHARED_PREFIX: &str = "__common_expr_";
+/// The longest such expression that a note shows. Nested ones can grow exponentially.
+const SHARED_BYTES_MAX: usize = 200;
 
 pub(super) const EACH_ROW: &str = "evaluated separately for each changed row";
 
@@ -51,14 +59,16 @@ pub(super) struct Builder<'a> {
     /// What the fingerprint needs and the graph cannot tell: the expressions of the operators and
     /// the columns of the sources, in the order in which they were added.
     pub description: String,
-    /// True if the view has shards and no horizon. Those must have the same plan on every node
-    /// during an upgrade, so they use no operator whose state or results differ from the last
-    /// release's.
+    /// True if the view has the shards of cluster version 10. Those must have the same plan on
+    /// every node during an upgrade, so they use no operator whose state or results have changed
+    /// since.
     pub has_shards: bool,
     pub bounds: Bounds,
     pub horizons: Horizons,
     /// The [parts](super::parts) that have been lowered, by name.
     pub parts: HashMap<String, LoweredPart>,
+    /// The text of each expression to which the optimizer has given a name, by that name.
+    pub shared: BTreeMap<String, String>,
 }
 
 impl<'a> Builder<'a> {
@@ -81,6 +91,7 @@ impl<'a> Builder<'a> {
             bounds,
             horizons,
             parts: HashMap::new(),
+            shared: BTreeMap::new(),
         }
     }
 
@@ -102,8 +113,17 @@ impl<'a> Builder<'a> {
         let node = Node { operator, inputs, schema: Arc::clone(&schema) };
         self.bounds.add(&node);
         self.nodes.push(node);
-        self.notes.push(note);
+        self.notes.push(Note { operator: self.spelled_out(note.operator), ..note });
         Ok(Edge { node: self.nodes.len() - 1, schema, is_append_only, order: Vec::new() })
+    }
+
+    /// Replaces the optimizer's names in a text by their expressions.
+    fn spelled_out(&self, mut text: String) -> String {
+        // In this order, a name comes before those that are its prefixes.
+        for (name, expression) in self.shared.iter().rev() {
+            text = text.replace(&format!(" AS {name}"), "").replace(name, expression);
+        }
+        text
     }
 
     /// Compiles an expression over the columns of `input`.
@@ -142,6 +162,15 @@ impl<'a> Builder<'a> {
         (fields, keys): (&[FieldRef], &[usize]),
         operator: impl ToString,
     ) -> Result<Edge, SqlError> {
+        for expr in exprs {
+            if let Expr::Alias(alias) = expr
+                && alias.name.starts_with(SHARED_PREFIX)
+            {
+                let written = self.spelled_out(text(expr));
+                let shown = if written.len() <= SHARED_BYTES_MAX { &written } else { "…" };
+                self.shared.insert(alias.name.clone(), format!("({shown})"));
+            }
+        }
         let compiled = exprs.iter().map(|expr| self.compile(expr, columns));
         let mut compiled = compiled.collect::<Result<Vec<_>, _>>()?;
         for key in keys.iter().filter(|key| fields[**key].data_type().is_floating()) {
@@ -213,6 +242,12 @@ pub(crate) fn column_of(expr: &Expr, columns: &DFSchema) -> Option<usize> {
 
 pub(super) fn field_of(expr: &Expr, columns: &DFSchema) -> Result<FieldRef, SqlError> {
     Ok(Arc::new(Field::new("value", expr.get_type(columns)?, true)))
+}
+
+/// Describes a node, with its arithmetic as it was written.
+pub(super) fn operator_text(plan: &LogicalPlan) -> String {
+    let written = plan.clone().rewrite_expressions(|expr| Ok(Transformed::yes(as_written(expr))));
+    written.as_ref().map_or(plan, |written| &written.data).display().to_string()
 }
 
 pub(super) fn listed(exprs: &[Expr]) -> String {

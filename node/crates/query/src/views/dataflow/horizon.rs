@@ -64,9 +64,14 @@ impl Builder<'_> {
         let needed = [time, width - 3, width - 2, width - 1];
         let read = BTreeSet::from_iter(columns.iter().copied().chain(needed));
         let place = |column: usize| read.range(..column).count();
+        let parents = stream.partitions().filter_map(|(child, _)| {
+            let (parent, split) = stream.definition.ancestors(child).next()?;
+            Some((child.0, (parent.0, split)))
+        });
         let gate = Gate {
             delays,
-            partitions: stream.definition.partitions,
+            partitions: stream.definition.routed_partitions(),
+            parents: parents.collect(),
             columns: needed.map(place),
             counts: self.horizons.gated.insert(stream.id),
             view_created_at: self.horizons.view_created_at,
@@ -95,7 +100,8 @@ impl Builder<'_> {
         columns: &[usize],
         fields: &[FieldRef],
     ) -> Result<Edge, SqlError> {
-        let Some(HorizonView { view, query }) = self.horizons.views.get(name).cloned() else {
+        let found = HorizonView::find(&self.horizons.views, name, columns);
+        let Some(HorizonView { view, query }) = found.cloned() else {
             return Err(SqlError::internal(format!("view \"{name}\" was not inlined")));
         };
 

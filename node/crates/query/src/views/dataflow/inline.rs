@@ -94,6 +94,29 @@ pub(crate) struct HorizonView {
     pub(crate) query: LogicalPlan,
 }
 
+impl HorizonView {
+    pub(super) fn width(&self) -> usize {
+        self.query.schema().fields().len()
+    }
+
+    /// Returns the name under which a plan has a view once more, after that has gained columns.
+    pub(super) fn versioned_name(&self, name: &str) -> String {
+        format!("{name}\0{}", self.width())
+    }
+
+    /// Finds the earliest version of a view that has these columns. Operators that were planned
+    /// with that version must stay as they are.
+    pub(super) fn find<'a>(
+        views: &'a BTreeMap<String, HorizonView>,
+        name: &str,
+        columns: &[usize],
+    ) -> Option<&'a HorizonView> {
+        let versions = views.iter().filter(|(own, _)| own.split('\0').next() == Some(name));
+        let has_columns = |view: &&HorizonView| columns.iter().all(|it| *it < view.width());
+        versions.map(|(_, view)| view).filter(has_columns).min_by_key(|view| view.width())
+    }
+}
+
 /// Returns the query over streams and views with a horizon, and the views that it reads.
 pub(crate) fn inline(
     query: &LogicalPlan,

@@ -120,7 +120,7 @@ impl Builder<'_> {
         let events = self.source(Arc::clone(stream), read)?;
 
         let schema = nullable(definition.group_schema().fields());
-        let operator = Fold::new(Arc::clone(definition), stream.definition.partitions, &schema);
+        let operator = Fold::new(Arc::clone(definition), &stream.definition, &schema);
         let operator = operator.map_err(unstorable)?;
         if PANES_MAX < operator.panes() {
             return Err(SqlError::unsupported(format!(

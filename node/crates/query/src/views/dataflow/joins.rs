@@ -7,7 +7,7 @@ use datafusion::common::{DFSchema, NullEquality};
 use datafusion::logical_expr::{self as logical, Expr, ExprSchemable, JoinType, LogicalPlan};
 
 use super::bounds::JoinSide;
-use super::builder::{Builder, Edge, unstorable};
+use super::builder::{Builder, Edge, operator_text, unstorable};
 
 impl Builder<'_> {
     pub fn join(&mut self, plan: &LogicalPlan, join: &logical::Join) -> Result<Edge, SqlError> {
@@ -57,13 +57,13 @@ impl Builder<'_> {
         let note = if has_bands {
             let why =
                 "both inputs are stored by key and range, and a change reads the rows near it";
-            Note::new(plan.display(), why)
+            Note::new(operator_text(plan), why)
         } else if join.on.is_empty() {
             let why = "it has no equality, so each change reads all rows of the other input";
-            Note::costly(plan.display(), why)
+            Note::costly(operator_text(plan), why)
         } else {
             let why = "both inputs are stored by key, and a change reads the rows with its key";
-            Note::new(plan.display(), why)
+            Note::new(operator_text(plan), why)
         };
         let schema = nullable(join.schema.fields());
         let edge = self.add(Operator::Join(Box::new(operator)), &[&left, &right], schema, note)?;

@@ -17,6 +17,10 @@ mod bounds;
 mod builder;
 mod canonical;
 pub(crate) mod clock;
+pub(crate) mod collected;
+mod durations;
+pub(crate) mod extension;
+mod grouping_sets;
 mod horizon;
 pub(super) mod inline;
 mod inputs;
@@ -30,6 +34,7 @@ pub(crate) mod read;
 pub(crate) mod reference;
 mod repeats;
 mod row_times;
+mod series;
 mod session_events;
 mod session_markers;
 mod sessions;
@@ -46,10 +51,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_core::index::IndexDefinition;
-use alluvium_core::view::{Sharding, ViewOptions};
+use alluvium_core::view::{Sharding, StageOptions, ViewOptions};
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Graph, Index, Output, SortKey};
+use alluvium_views::dataflow::{Graph, Index, Output, SortKey, Stages};
 use alluvium_views::fingerprint::{hash, list};
 use arrow::compute::SortOptions;
 use arrow::datatypes::SchemaRef;
@@ -63,6 +68,7 @@ use self::parts::Parts;
 
 pub(crate) use self::builder::column_of;
 pub(crate) use self::lower::options_of;
+pub(crate) use self::prepare::is_beyond_version_10;
 pub(crate) use self::windows::function_of;
 
 /// The plans to lower: that of a query, and those of the views with a horizon that it reads.
@@ -101,12 +107,35 @@ fn lower_shards(
     let Some(Sharding { shards, .. }) = options.sharding else {
         return lowered(state, optimized, parts.as_ref(), names, views, options);
     };
+    let mut undivided = None;
+    if options.has_stages() {
+        let options = ViewOptions { indexes: Vec::new(), ..options.clone() };
+        undivided =
+            Some(Arc::new(lowered(state, optimized, parts.as_ref(), names, views, &options)?));
+    }
     let of = |shard| {
-        let own = shards::Shard::new(shard, shards, parts.as_ref());
-        let parts = parts.as_ref().map(|parts| own.of_parts(parts)).transpose()?;
-        let plan =
-            lowered(state, &own.of_query(optimized)?, parts.as_ref(), names, views, options)?;
-        Ok::<_, SqlError>(DataflowPlan { shard, ..plan })
+        let Some(StageOptions { broadcast }) = &options.stages else {
+            let own = shards::Shard::new(shard, shards).of_query(optimized)?;
+            return Ok(DataflowPlan {
+                shard,
+                ..lowered(state, &own, None, names, views, options)?
+            });
+        };
+        let mut plan = lowered(state, optimized, parts.as_ref(), names, views, options)?;
+        let is_small =
+            |scan: &usize| broadcast.contains(&plan.streams[plan.scans[*scan].stream].id);
+        let small = Vec::from_iter((0..plan.scans.len()).filter(is_small));
+        let stages = Stages::new(&plan.graph, shard, shards, &small).map_err(unstorable)?;
+        let fingerprint = hash(&format!("{}|{}", plan.fingerprint, stages.description()));
+        plan.graph.stages = Some(stages);
+        Ok::<_, SqlError>(DataflowPlan {
+            shard,
+            fingerprint,
+            result_fingerprint: fingerprint,
+            text_fingerprint: fingerprint,
+            undivided: undivided.clone(),
+            ..plan
+        })
     };
     let others = (1..shards).map(|shard| of(shard).map(Arc::new)).collect::<Result<_, _>>()?;
     Ok(DataflowPlan { others: Some(others), ..of(0)? })
@@ -144,9 +173,7 @@ fn builder_for<'a>(
     views: &ViewsRead,
     options: &ViewOptions,
 ) -> Builder<'a> {
-    // No earlier release has views with a horizon, so their shards may use every operator.
-    let has_horizon = options.horizon_delay().is_some() || !views.with_horizon.is_empty();
-    let has_shards = options.sharding.is_some() && !has_horizon;
+    let has_shards = options.has_filtered_shards();
     let mut builder = Builder { has_shards, ..Builder::new(state) };
     builder.horizons.views.clone_from(&views.with_horizon);
     builder.mirrored.clone_from(&views.mirrored);
@@ -219,7 +246,7 @@ impl Builder<'_> {
             && options.sharding.is_none();
         let (expiry, bounds) = self.expiry(&result, options)?;
         let Builder { nodes, notes, streams, scans, description, layers, .. } = self;
-        let graph = Graph { nodes, output, indexes, expiry };
+        let graph = Graph { nodes, output, indexes, expiry, stages: None };
         let ids = list(scans.iter().map(|scan| streams[scan.stream].id.0));
         let fingerprint = hash(&format!("{}|{ids}|{description}", graph.description()));
         let is_table = streams.iter().any(|stream| {
@@ -238,8 +265,10 @@ impl Builder<'_> {
             text_fingerprint,
             narrower: BTreeMap::new(),
             is_table,
+            slices: None,
             shard: 0,
             others: None,
+            undivided: None,
             heritage: None,
             layers,
         })

@@ -44,8 +44,6 @@ pub(super) struct Parts {
 pub(super) struct Part {
     /// It is optimized.
     pub plan: LogicalPlan,
-    /// The column by which the shards divide it, unless each has all of it.
-    pub shard_key: Option<usize>,
     /// The node of its aggregate in a predecessor without parts.
     pub origin: Option<NodeId>,
 }
@@ -118,19 +116,6 @@ impl Parts {
     /// Returns a scan of the aggregate of the first part.
     pub fn scan_sessions(&self) -> Result<LogicalPlan, SqlError> {
         scan_of(SESSIONS.to_owned(), last_aggregate(&self.all[0].plan).ok_or_else(no_aggregate)?)
-    }
-
-    /// Returns the key column of each part that is divided, by the name under which it is scanned.
-    pub fn shard_keys(&self) -> BTreeMap<String, usize> {
-        let parts = self.all.iter().enumerate();
-        let mut found = BTreeMap::from_iter(
-            parts.filter_map(|(at, part)| Some((name_of(at), part.shard_key?))),
-        );
-        if let Reading::Sessions(keys) = &self.reading {
-            let key = keys.iter().position(|it| Some(*it) == self.all[self.kept - 1].shard_key);
-            found.extend(key.map(|key| (SESSIONS.to_owned(), key)));
-        }
-        found
     }
 
     /// Returns true if some node of the parts that are not kept passes a test.

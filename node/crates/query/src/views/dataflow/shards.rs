@@ -1,13 +1,11 @@
-//! Restricts a query to the rows of one shard.
+//! Restricts a query to the rows of one shard, as cluster version 10 does. Such views exist only
+//! during an upgrade, after which they get [stages](alluvium_views::dataflow::Stages).
 //!
 //! The topmost operator with state decides the key: that of a join, an aggregate or a window. A
 //! filter on a hash of the key is then moved as far down as the key can be traced, so that the
 //! operators above it store only their shard's rows. An input without the key stays whole in every
 //! shard. Each shard reads all events, so shards exchange no rows.
-//!
-//! A [part](super::parts) stays divided as its state is, so whatever scans it must have that key.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
@@ -25,20 +23,10 @@ use datafusion::logical_expr::{
 };
 
 use super::builder::column_of;
-use super::parts::{Part, Parts};
-use super::session_markers::reach_of;
-use super::sessions::{FIRST, LAST};
-use crate::views::placeholder::{PlaceholderKind, stands_for};
-
-/// What the scan of a divided part counts as where it would have to be whole. No plan has this
-/// many operators, so any other key is preferred.
-const MISSING_ROWS: usize = 1 << 40;
 
 /// One of the shards of a view.
 pub(super) struct Shard {
     function: ScalarUDF,
-    /// The key column of each part that is divided, by the part's name.
-    divided: BTreeMap<String, usize>,
 }
 
 /// A function that is true for the keys of one shard.
@@ -57,57 +45,22 @@ type Restricted = (LogicalPlan, usize);
 type InputKeys = Vec<Option<Expr>>;
 
 impl Shard {
-    pub fn new(shard: u32, shards: u32, parts: Option<&Parts>) -> Shard {
+    pub fn new(shard: u32, shards: u32) -> Shard {
         let name = format!("in_shard_{shard}_of_{shards}");
         let signature = Signature::any(1, Volatility::Immutable);
         let function = ScalarUDF::from(InShard { name, shard, shards, signature });
-        Shard { function, divided: parts.map(Parts::shard_keys).unwrap_or_default() }
+        Shard { function }
     }
 
     /// Restricts an optimized query to the shard.
     pub fn of_query(&self, query: &LogicalPlan) -> Result<LogicalPlan, SqlError> {
-        complete(by_any_key(self, query)?.ok_or_else(|| {
+        by_any_key(self, query)?.map(|(plan, _)| plan).ok_or_else(|| {
             SqlError::unsupported(
                 "shards need a key: the query must end in a join with an equality, a GROUP BY or \
                  a PARTITION BY; compute a total or an overall top N in a plain view over this one",
             )
-        })?)
-    }
-
-    /// Restricts a part by its key, if it has one.
-    pub fn of_part(&self, part: &Part) -> Result<LogicalPlan, SqlError> {
-        let plan = &part.plan;
-        let key = part.shard_key.map(|column| Expr::from(plan.schema().qualified_field(column)));
-        complete(match key {
-            None => (plan.clone(), operators_with_state(self, plan)),
-            Some(_) if matches!(plan, LogicalPlan::Sort(_)) => below(self, plan, vec![key])?,
-            Some(key) => by_key(self, plan, key)?,
         })
     }
-
-    pub fn of_parts(&self, parts: &Parts) -> Result<Parts, SqlError> {
-        let mut parts = parts.clone();
-        for part in &mut parts.all {
-            part.plan = self.of_part(part)?;
-        }
-        Ok(parts)
-    }
-
-    /// If a plan is the scan of a divided part, returns whether each of its columns is the key.
-    fn scanned_keys(&self, plan: &LogicalPlan) -> Option<Vec<bool>> {
-        let LogicalPlan::TableScan(scan) = plan else { return None };
-        let (PlaceholderKind::View(name), schema) = stands_for(scan)? else { return None };
-        let key = schema.fields().get(*self.divided.get(&name)?)?.name();
-        Some(plan.schema().fields().iter().map(|field| field.name() == key).collect())
-    }
-}
-
-/// Returns a restricted plan, unless it needs rows of a part that other shards have.
-fn complete((plan, whole): Restricted) -> Result<LogicalPlan, SqlError> {
-    if MISSING_ROWS <= whole {
-        return Err(SqlError::unsupported("the query needs another key than its shards have"));
-    }
-    Ok(plan)
 }
 
 /// Restricts a plan by the key that leaves the least state whole, if it has any.
@@ -117,17 +70,11 @@ fn by_any_key(shard: &Shard, plan: &LogicalPlan) -> Result<Option<Restricted>> {
             (0..join.on.len()).map(|key| both(join, key)).collect::<Result<_>>()?
         }
         LogicalPlan::Aggregate(it) => {
-            // A measure that is added later costs less if all sessions of a key are in one shard.
-            let is_session =
-                |key: &Expr| key.try_as_col().is_some_and(|it| [FIRST, LAST].contains(&it.name()));
-            let mut keys = it.group_expr.clone();
-            keys.sort_by_key(is_session);
-            keys.into_iter().map(|key| vec![Some(key)]).collect()
+            it.group_expr.iter().cloned().map(|key| vec![Some(key)]).collect()
         }
         LogicalPlan::Window(it) => {
             partition_keys(it).into_iter().map(|key| vec![Some(key)]).collect()
         }
-        _ if shard.scanned_keys(plan).is_some() => return Ok(Some((plan.clone(), 0))),
         _ if has_own_state(plan) || plan.inputs().is_empty() => Vec::new(),
         _ => {
             let inputs = plan.inputs().into_iter().map(|input| by_any_key(shard, input));
@@ -141,11 +88,8 @@ fn by_any_key(shard: &Shard, plan: &LogicalPlan) -> Result<Option<Restricted>> {
 
 /// Restricts a plan to the rows whose `key` belongs to the shard.
 fn by_key(shard: &Shard, plan: &LogicalPlan, key: Expr) -> Result<Restricted> {
-    let whole = operators_with_state(shard, plan);
+    let whole = operators_with_state(plan);
     let column = column_of(&key, plan.schema()).filter(|_| whole != 0);
-    if column.zip(shard.scanned_keys(plan)).is_some_and(|(column, is_key)| is_key[column]) {
-        return Ok((plan.clone(), 0));
-    }
     if let Some(keys) = column.map(|column| input_keys(plan, column)).transpose()?.flatten() {
         return below(shard, plan, keys);
     }
@@ -156,7 +100,7 @@ fn by_key(shard: &Shard, plan: &LogicalPlan, key: Expr) -> Result<Restricted> {
 fn below(shard: &Shard, plan: &LogicalPlan, keys: InputKeys) -> Result<Restricted> {
     let inputs = plan.inputs().into_iter().zip(keys).map(|(input, key)| match key {
         Some(key) => by_key(shard, input, key),
-        None => Ok((input.clone(), 1 + operators_with_state(shard, input))),
+        None => Ok((input.clone(), 1 + operators_with_state(input))),
     });
     with_inputs(plan, inputs.collect::<Result<_>>()?)
 }
@@ -250,15 +194,8 @@ fn has_own_state(plan: &LogicalPlan) -> bool {
     }
 }
 
-fn operators_with_state(shard: &Shard, plan: &LogicalPlan) -> usize {
-    if shard.scanned_keys(plan).is_some() {
-        return MISSING_ROWS;
-    }
-    // A session that does not reach up to the next needs no marker of another shard.
-    if reach_of(plan).is_some_and(|reach| reach != i64::MAX) {
-        return 1;
-    }
-    let inputs = plan.inputs().into_iter().map(|input| operators_with_state(shard, input));
+fn operators_with_state(plan: &LogicalPlan) -> usize {
+    let inputs = plan.inputs().into_iter().map(operators_with_state);
     usize::from(has_own_state(plan)) + inputs.sum::<usize>()
 }
 

@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::schema::table::CHANGE_COLUMNS;
+use alluvium_core::slice::Slice;
 use alluvium_core::stream::{Stream, StreamCatalog};
 use alluvium_core::view::ViewOptions;
 use alluvium_dataflow::copies::Dataflows;
-use alluvium_dataflow::plan::{DataflowPlan, Note};
+use alluvium_dataflow::plan::{DataflowPlan, Note, SlicePlans};
+use alluvium_dataflow::slices;
 use alluvium_formats::columns::{APPENDED_AT, query_schema};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{EventColumns, Operator, Upsert, nullable};
@@ -29,10 +31,11 @@ impl TablePlans {
     /// that `catalog` lacks.
     pub fn get(
         &self,
-        state: &SessionState,
+        state: &Arc<SessionState>,
         catalog: &StreamCatalog,
         dataflows: Option<&Dataflows>,
         table: &Arc<Stream>,
+        is_divided: bool,
     ) -> Result<Arc<DataflowPlan>, SqlError> {
         let name = &table.definition.name;
         let known = self.0.lock().get(name).cloned();
@@ -44,7 +47,17 @@ impl TablePlans {
             dataflows.and_then(|it| it.stored_fingerprint(ViewId::of_table(table.id)))
         {
             planned = added_columns::adapt(planned, table, stored)?;
+        } else if is_divided {
+            // With the layout of the slices, this node can read the counts of their indexes.
+            planned = added_columns::built_with(
+                planned,
+                table,
+                table.definition.schema.first_added_column(),
+            )?;
         }
+        let slices =
+            Slices { state: Arc::clone(state), table: Arc::clone(table), plans: Mutex::default() };
+        planned.slices = Some(Box::new(slices));
         let planned = Arc::new(planned);
 
         // The state may change, but all statements must use one plan for the latest definition.
@@ -60,6 +73,34 @@ impl TablePlans {
         }
         plans.insert(name.clone(), Arc::clone(&planned));
         Ok(planned)
+    }
+}
+
+/// The plans of those slices of a table that have been used, by shard.
+#[derive(Debug)]
+struct Slices {
+    state: Arc<SessionState>,
+    table: Arc<Stream>,
+    plans: Mutex<BTreeMap<u32, Arc<DataflowPlan>>>,
+}
+
+impl SlicePlans for Slices {
+    fn get(&self, slice: Slice) -> Result<Arc<DataflowPlan>, SqlError> {
+        let Slices { state, table, plans } = self;
+        let shard = slice.shard();
+        if let Some(known) = plans.lock().get(&shard) {
+            return Ok(Arc::clone(known));
+        }
+        if !slices::counts_of(table).contains(&slice.count) || slice.count <= slice.partition.0 {
+            return Err(SqlError::not_found("the table has just gained partitions; try again"));
+        }
+
+        // All copies of a slice store its added columns alike, so one can import another.
+        let built = table.definition.schema.first_added_column();
+        let planned = added_columns::built_with(plan(state, table)?, table, built)?;
+        Ok(Arc::clone(
+            plans.lock().entry(shard).or_insert(Arc::new(DataflowPlan { shard, ..planned })),
+        ))
     }
 }
 

@@ -85,7 +85,7 @@ fn type_text(column_type: &ColumnType) -> String {
         ColumnType::Timestamp => "Timestamp".into(),
         ColumnType::TimestampTz => "TimestampTz".into(),
         ColumnType::Interval => "Interval".into(),
-        ColumnType::Json => "Json".into(),
+        ColumnType::Json | ColumnType::Jsonb => "Json".into(),
         ColumnType::Uuid => "Uuid".into(),
         ColumnType::List(item) => format!("List({})", type_text(item)),
         ColumnType::Struct(fields) => format!("Struct({})", list(fields.iter().map(field_text))),

@@ -9,6 +9,8 @@ use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Expr;
 use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams, NullTreatment};
 
+use crate::views::dataflow::collected::COLLECTED;
+
 /// An aggregate call and its argument expressions.
 pub(crate) struct Call {
     pub(crate) call: AggregateCall,
@@ -17,6 +19,31 @@ pub(crate) struct Call {
 
 /// Returns the maintained form of an aggregate function. `type_of` returns the type of an argument.
 pub(crate) fn call_of(
+    function: &AggregateFunction,
+    output_type: &DataType,
+    type_of: &dyn Fn(&Expr) -> Result<DataType, SqlError>,
+) -> Result<Call, SqlError> {
+    unchecked_call_of(function, output_type, type_of)?.checked()
+}
+
+/// Like [`call_of`], for a dataflow, which keeps totals of more types than a fold.
+pub(crate) fn dataflow_call_of(
+    function: &AggregateFunction,
+    output_type: &DataType,
+    type_of: &dyn Fn(&Expr) -> Result<DataType, SqlError>,
+) -> Result<Call, SqlError> {
+    let planned = unchecked_call_of(function, output_type, type_of)?;
+    if planned.call.needs_no_states() { Ok(planned) } else { planned.checked() }
+}
+
+impl Call {
+    fn checked(self) -> Result<Call, SqlError> {
+        self.call.states().map_err(|error| SqlError::unsupported(error.to_string()))?;
+        Ok(self)
+    }
+}
+
+fn unchecked_call_of(
     function: &AggregateFunction,
     output_type: &DataType,
     type_of: &dyn Fn(&Expr) -> Result<DataType, SqlError>,
@@ -82,7 +109,6 @@ pub(crate) fn call_of(
         output,
         output_type: output_type.clone(),
     };
-    call.states().map_err(|error| SqlError::unsupported(error.to_string()))?;
     Ok(Call { call, arguments })
 }
 
@@ -122,29 +148,21 @@ fn plain(name: &str) -> Option<Aggregate> {
 }
 
 pub(crate) fn grouping_sets_refusal() -> SqlError {
-    SqlError::unsupported(
-        "GROUPING SETS, ROLLUP and CUBE are not maintained: maintain the finest groups in a \
-         materialized view, and roll them up when you read it",
-    )
+    needs_dataflow("grouping sets")
+}
+
+/// Returns the error that a user sees only if a dataflow cannot maintain the view either.
+fn needs_dataflow(what: &str) -> SqlError {
+    SqlError::unsupported(format!(
+        "only a dataflow maintains {what}, and this view cannot be one: add WITH (dataflow = true) \
+         to see why"
+    ))
 }
 
 /// Returns the error for an aggregate that cannot be maintained, suggesting an alternative.
 fn refusal(name: &str) -> SqlError {
     SqlError::unsupported(match name {
-        "array_agg" | "string_agg" | "listagg" | "group_concat" => format!(
-            "{name} keeps every value, so its state is unbounded: use first_value and last_value \
-             for the first and last values, approx_top_k for the most frequent, or count(DISTINCT \
-             …) or approx_distinct for their number"
-        ),
-        "median" => {
-            "median keeps every value, so its state is unbounded: use approx_median, whose \
-             relative error is bounded"
-                .into()
-        }
-        "percentile_cont" | "quantile_cont" => format!(
-            "{name} keeps every value, so its state is unbounded: use approx_percentile_cont, \
-             whose relative error is bounded"
-        ),
+        _ if COLLECTED.contains(&name) => return needs_dataflow(name),
         "shortest_path" => {
             "shortest_path is not maintained: keep the edges in a materialized view, \
                             and call it in a query or a plain view"
@@ -153,15 +171,13 @@ fn refusal(name: &str) -> SqlError {
         "nth_value" => "nth_value keeps all values up to the nth in order: use first_value or \
                         last_value"
             .into(),
-        "grouping" => "GROUPING SETS, ROLLUP and CUBE are not maintained: maintain the finest \
-             groups, and roll them up when you read the view"
-            .into(),
         _ => format!(
             "{name} is not maintained; aggregates of materialized views are count, sum, avg, min, \
              max, var, stddev, covar_samp, corr, regr_…, bool_and, bool_or, bit_and, bit_or, \
              bit_xor, arg_min, arg_max, first_value and last_value with an order, \
              approx_distinct, approx_percentile_cont, top_k, histogram, linear_regression, \
-             ridge_regression, naive_bayes, gaussian_model"
+             ridge_regression, naive_bayes, gaussian_model, array_agg, string_agg, json_agg, \
+             median, percentile_cont, percentile_disc"
         ),
     })
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use alluvium_core::schema::ColumnType;
 use alluvium_dialect::time;
-use alluvium_formats::columns::log_type;
+use alluvium_formats::columns::{TYPE_KEY, log_type};
 use alluvium_formats::uuid::Uuid;
 use alluvium_sql::parser;
 use alluvium_sql::parser::parameters::{Parameter, numeric_of};
@@ -59,7 +59,10 @@ pub(crate) struct Planned<'a> {
 impl Lookup {
     /// Returns `None` unless the plan is certain to be the same for other values.
     pub(crate) fn of(sql: &str, parameters: &[Parameter], planned: &Planned<'_>) -> Option<Lookup> {
-        if !compares_parameters(sql) || !filters_once(planned.logical) {
+        if !compares_parameters(sql)
+            || !filters_once(planned.logical)
+            || converts_text(planned.logical, parameters)
+        {
             return None;
         }
         let filter = only_filter(planned.physical).filter(|filter| filter.fetch().is_none())?;
@@ -197,6 +200,7 @@ pub fn value_of(parameter: &Parameter, data_type: &DataType) -> Option<ScalarVal
         | ColumnType::Time
         | ColumnType::Interval
         | ColumnType::Json
+        | ColumnType::Jsonb
         | ColumnType::List(_)
         | ColumnType::Struct(_) => return None,
     };
@@ -204,8 +208,17 @@ pub fn value_of(parameter: &Parameter, data_type: &DataType) -> Option<ScalarVal
     if !data_type.is_signed_integer() || number.to_string() != text {
         return None;
     }
-    // A value outside the range of either type fails the cast.
-    ScalarValue::from(number).cast_to(&own).ok()?.cast_to(data_type).ok()
+    // The value must be in the range of both types.
+    integer(number, &own).and(integer(number, data_type))
+}
+
+fn integer(number: i64, data_type: &DataType) -> Option<ScalarValue> {
+    match data_type {
+        DataType::Int8 => i8::try_from(number).ok().map(ScalarValue::from),
+        DataType::Int16 => i16::try_from(number).ok().map(ScalarValue::from),
+        DataType::Int32 => i32::try_from(number).ok().map(ScalarValue::from),
+        _ => Some(number.into()),
+    }
 }
 
 /// Casts a parameter from text as the planner would. Returns `None` unless the column has the same
@@ -270,6 +283,19 @@ fn filters_once(mut plan: &LogicalPlan) -> bool {
             _ => return false,
         };
     }
+}
+
+/// Returns true if a text may be compared with a UUID or JSON, which have several spellings.
+fn converts_text(plan: &LogicalPlan, parameters: &[Parameter]) -> bool {
+    let LogicalPlan::Filter(filter) = plan else {
+        return plan.inputs().into_iter().any(|input| converts_text(input, parameters));
+    };
+    let marked = filter.predicate.column_refs().into_iter().filter(|column| {
+        let field = filter.input.schema().qualified_field_from_column(column);
+        field.is_ok_and(|(_, field)| field.metadata().contains_key(TYPE_KEY))
+    });
+    parameters.iter().filter(|parameter| parameter.column_type == ColumnType::Uuid).count()
+        < marked.count()
 }
 
 fn only_filter(mut plan: &Arc<dyn ExecutionPlan>) -> Option<&FilterExec> {

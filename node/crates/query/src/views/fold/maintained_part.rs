@@ -421,7 +421,9 @@ fn is_disjoint(stream: &Stream, groups: &[Expr]) -> bool {
         let name = &columns[*index].name;
         groups.iter().any(|group| matches!(group, Expr::Column(column) if column.name == *name))
     };
-    stream.definition.partitions == 1 || (!key.is_empty() && key.iter().all(is_group))
+    // After a growth, a key has groups in a child and in its parent.
+    let is_keyed = !key.is_empty() && !stream.definition.has_grown();
+    stream.definition.partitions == 1 || (is_keyed && key.iter().all(is_group))
 }
 
 fn event_time(stream: &Stream) -> Option<String> {

@@ -375,7 +375,7 @@ impl Sender {
                     Some(ready) => {
                         let mut part = self.unsent.pop_front().expect("checked above");
                         self.own.stamp(&mut part.part);
-                        ready.send(&part.part, part.payload(), &part.span);
+                        ready.send(&part.part, part.routing, part.payload(), &part.span);
                         sent.push_back(part);
                         continue;
                     }

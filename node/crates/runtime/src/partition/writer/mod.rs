@@ -18,7 +18,9 @@ use std::time::Duration;
 
 use actix::{Context, Handler, Message};
 use alluvium_base::clock::Stopwatch;
+use alluvium_core::growth::Routing;
 use alluvium_core::ids::{GroupId, Index, Term};
+use alluvium_core::partition::Command;
 use alluvium_core::partition::Outcome;
 use alluvium_core::replica::{Applied, Reply, Role};
 use alluvium_core::transaction::{Holder, Load, Locks, TransactionId};
@@ -147,6 +149,13 @@ impl Handler<Transact> for PartitionActor {
                 self.writer.unlock_requests(holder, &sequences);
                 reply.send(Response::Accepted);
             }
+            Request::Split(routing) => {
+                let now = self.peers.cluster().clock().now();
+                reply.send(self.adopt_routing(routing, &Command::Split { routing, now }, ctx));
+            }
+            Request::Inherit(parent) => {
+                reply.send(self.adopt_routing(parent.routing, &Command::Inherit(*parent), ctx));
+            }
             Request::Step(id, step, locks) => {
                 self.queue_step(id, step, locks, reply);
                 self.record_exempt_if_due(ctx);
@@ -176,6 +185,23 @@ impl PartitionActor {
 
         self.grant_locks(ctx);
         self.propose_steps(ctx);
+    }
+
+    /// Proposes a step of a growth, unless that has taken effect.
+    fn adopt_routing(
+        &mut self,
+        routing: Routing,
+        step: &Command,
+        ctx: &mut Context<Self>,
+    ) -> Response {
+        let partition = self.shell.machine();
+        if let Some(parent) = partition.as_parent(routing) {
+            return Response::Split(Box::new(parent));
+        }
+        if partition.transactions().load().is_none() {
+            self.propose_own(step, ctx);
+        }
+        Response::Accepted
     }
 
     /// Handles a reply of the replica if the request was the writer's.

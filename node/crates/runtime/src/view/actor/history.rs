@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use alluvium_core::ids::{GroupId, NodeId, Offset};
+use alluvium_core::meta::cleanup::CompactionPoint;
 use alluvium_store::{StoreError, ViewChunk, ViewImport};
 use tokio::sync::{oneshot, watch};
 
@@ -36,6 +37,10 @@ pub(super) struct History {
     waits: bool,
     /// A stop request to complete once the import has ended.
     ending: Option<oneshot::Sender<()>>,
+    /// The last point of compaction that has caused an import.
+    pub compaction: CompactionPoint,
+    /// True during such an import. If it fails, the fold goes on with the records that are left.
+    pub is_optional: bool,
 }
 
 impl History {
@@ -85,7 +90,7 @@ impl ViewActor {
         (Offset::ZERO < next || self.parts.lineage.is_some()) && self.is_new()
     }
 
-    fn is_new(&self) -> bool {
+    pub(super) fn is_new(&self) -> bool {
         // Unreadable state is reported when the view partition is opened.
         self.parts.part.stored().is_empty().unwrap_or(false)
     }
@@ -151,6 +156,7 @@ impl ViewActor {
             }
             match taken.unwrap_or(Err(ImportError::Stopped)) {
                 Ok(()) => {
+                    actor.history.is_optional = false;
                     actor.remove_predecessor();
                     actor.resume(ctx);
                     actor.hold();
@@ -167,6 +173,13 @@ impl ViewActor {
         let is_nowhere = matches!(error, ImportError::NoSource) && self.parts.predecessor.is_none();
         // Starting from the retained events would silently drop the history of lost state.
         let is_lost = self.parts.part.stored().is_lost().unwrap_or(true);
+        let has_base = !self.is_new()
+            || self.parts.lineage.is_none() && self.parts.log.view().start == Offset::ZERO;
+        if self.history.is_optional && has_base && (is_nowhere || TRIES_MAX <= self.history.tries) {
+            tracing::warn!(view, %partition, %error, "the view goes on with compacted records");
+            self.history.is_optional = false;
+            return self.resume(ctx);
+        }
         let may_start = match &self.parts.lineage {
             Some(lineage) => {
                 self.has_nothing_to_inherit(lineage, is_nowhere && TRIES_MAX <= self.history.tries)

@@ -11,6 +11,7 @@
 //! A panic in a slice discards the in-memory state of this view partition only. The actor reloads
 //! its last checkpoint, folds one event at a time up to the one that panics, and parks there.
 
+mod compaction;
 mod history;
 mod lineage;
 mod pacing;
@@ -99,7 +100,7 @@ pub struct ViewActor {
     scheduled: bool,
     /// True if folding waits for the running checkpoint to free memory.
     full: bool,
-    /// True if folding waits for a reader's hold to move or end.
+    /// True if folding waits for a reader's hold to move or end, or for a compaction.
     is_held: bool,
     parked: bool,
     /// True if parked for a transient reason, with an automatic retry.
@@ -182,6 +183,9 @@ impl ViewActor {
     fn slice(&mut self, ctx: &mut Context<Self>) {
         let _turn = self.activity.turn();
         let rows_max = if self.careful_until.is_some() { 1 } else { self.pace.rows() };
+        if self.waits_for_compaction(ctx) {
+            return;
+        }
         let Some(mut reader) = self.reader.take() else { return };
         let next = reader.offset();
         let allowed = self.parts.log.timeline().fold_limit().max(next).since(next);
@@ -189,10 +193,10 @@ impl ViewActor {
         if allowed == 0 {
             return self.sliced((reader, Ok(None)), ctx);
         }
-        let rows_max = rows_max.min(usize::try_from(allowed).unwrap_or(usize::MAX));
+        let limit = next.advance(allowed);
         let (panics, watch) = (self.parts.panics, Stopwatch::start());
         let fold = move |part: &ViewPart| {
-            let slice = Slice::fold(&mut reader, rows_max, part, panics, watch);
+            let slice = Slice::fold(&mut reader, limit, rows_max, part, panics, watch);
             (reader, slice)
         };
         if self.is_throttled() || self.pace.is_costly() && self.lag() != 0 {
@@ -305,7 +309,6 @@ impl ViewActor {
 
     /// Recovers from a panic, after which the in-memory state cannot be trusted.
     fn panicked(&mut self, events: &EventBatch, panic: String, ctx: &mut Context<Self>) {
-        let end = events.first.advance(events.rows.num_rows() as u64);
         let start = self.parts.log.view().start;
         if let Err(reason) = self.parts.part.reopen(start) {
             return self.park(reason);
@@ -317,7 +320,7 @@ impl ViewActor {
         if events.rows.num_rows() == 1 {
             return self.park(format!("a panic at offset {}: {panic}", events.first));
         }
-        self.careful_until = Some(end);
+        self.careful_until = Some(events.end);
         self.schedule(ctx);
     }
 

@@ -32,15 +32,15 @@ impl Slice {
     /// Reads and folds up to `rows_max` events. `watch` has been running since the slice was due.
     pub(super) fn fold(
         reader: &mut EventReader,
+        limit: Offset,
         rows_max: usize,
         part: &ViewPart,
         panics: bool,
         watch: Stopwatch,
     ) -> Sliced {
         let begun = clock::thread_time();
-        let Some(events) = reader.next(rows_max)? else { return Ok(None) };
-        let end = events.first.advance(events.rows.num_rows() as u64);
-        let panics = panics && (events.first..end).contains(&INJECTED_PANIC_AT);
+        let Some(events) = reader.next_before(limit, rows_max)? else { return Ok(None) };
+        let panics = panics && (events.first..events.end).contains(&INJECTED_PANIC_AT);
         let read = clock::thread_time();
         let folded = contain(|| {
             assert!(!panics, "injected by the key inject_view_panic");

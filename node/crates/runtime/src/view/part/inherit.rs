@@ -151,10 +151,11 @@ impl ViewPart {
                 return Err(InheritError::Stopped);
             }
             let rows_max = replay.end().since(next).min(REPLAY_ROWS_MAX) as usize;
-            let events = reader.next(rows_max)?.ok_or(InheritError::NoEvents)?;
-            let folded = replay.state.fold(events.first, &events.rows, &self.stored)?;
+            let events =
+                reader.next_before(replay.end(), rows_max)?.ok_or(InheritError::NoEvents)?;
+            let checkpoint_due = self.fold_runs(&mut replay.state, &events)?;
             next = replay.state.progress().next;
-            if folded.checkpoint_due || replay.end() <= next {
+            if checkpoint_due || replay.end() <= next {
                 let checkpoint = replay.state.checkpoint(&self.stored)?;
                 let failed = Vec::from_iter(checkpoint.quarantined.iter().map(quarantined));
                 with_changes(&checkpoint, &failed, |changes| import.apply(changes))?;

@@ -290,11 +290,23 @@ impl ViewPart {
         let (result, progress) = {
             let mut state = self.state.write();
             state.limit(limits(&self.memory));
-            let result = state.fold(events.first, &events.rows, &self.stored);
+            let result = self.fold_runs(&mut state, events);
             (result, state.progress())
         };
         self.status.send_modify(|status| status.next = progress.next);
         result.map(|_| self.memory.room(progress.resident_bytes))
+    }
+
+    /// Folds events and passes over their gaps. Returns true if a checkpoint is due.
+    fn fold_runs(&self, state: &mut ViewState, events: &EventBatch) -> Result<bool, FoldError> {
+        let mut checkpoint_due = false;
+        for (first, rows) in events.runs() {
+            if events.first < first {
+                state.skip_to(first);
+            }
+            checkpoint_due = state.fold(first, &rows, &self.stored)?.checkpoint_due;
+        }
+        Ok(checkpoint_due)
     }
 
     /// Evicts groups to fit the memory share, which shrinks when other partitions start. Folding

@@ -86,7 +86,7 @@ fn definition() -> Arc<Definition> {
 fn fold(part: &ViewPart, first: u64, numbers: &[i64]) {
     let numbers: ArrayRef = Arc::new(Int64Array::from(numbers.to_vec()));
     let rows = RecordBatch::try_new(part.definition().input.clone(), vec![numbers]).unwrap();
-    part.fold(&EventBatch { first: Offset(first), rows }).unwrap();
+    part.fold(&EventBatch::new(Offset(first), rows)).unwrap();
 }
 
 fn stored_next(part: &ViewPart) -> Option<Offset> {
@@ -173,7 +173,7 @@ fn a_view_that_lags_is_read_at_the_offset_of_the_foremost() {
     let found = together::read_with(&mut reads, |columns, offsets| {
         assert_eq!(offsets, Offset(2)..Offset(5));
         let missing: ArrayRef = Arc::new(Int64Array::from(numbers[2..].to_vec()));
-        Ok(vec![RecordBatch::try_new(columns.clone(), vec![missing]).unwrap()])
+        Ok(vec![(offsets.start, RecordBatch::try_new(columns.clone(), vec![missing]).unwrap())])
     });
     for progress in found.unwrap() {
         assert_eq!((progress.next, progress.counts.quarantined), (Offset(5), 1));

@@ -57,7 +57,7 @@ pub fn read_together(
 /// Like [`read_together`], with any source of the missing events.
 pub(super) fn read_with(
     reads: &mut [PartRead<'_>],
-    events: impl Fn(&SchemaRef, Range<Offset>) -> Result<Vec<RecordBatch>, String>,
+    events: impl Fn(&SchemaRef, Range<Offset>) -> Result<Vec<(Offset, RecordBatch)>, String>,
 ) -> Result<Vec<Progress>, ViewReadError> {
     // A waiting fold blocks new readers, so two joint reads must lock in the same order.
     let mut parts: Vec<_> = reads.iter().map(|read| read.part).enumerate().collect();
@@ -87,7 +87,7 @@ fn events(
     log: &Arc<PartitionLog>,
     columns: &SchemaRef,
     offsets: Range<Offset>,
-) -> Result<Vec<RecordBatch>, String> {
+) -> Result<Vec<(Offset, RecordBatch)>, String> {
     let count = offsets.end.since(offsets.start);
     if AHEAD_EVENTS_MAX < count {
         return Err(format!("it has yet to fold {count} events"));
@@ -96,11 +96,11 @@ fn events(
     let mut reader = reader.map_err(|error| error.to_string())?;
     let mut batches = Vec::new();
     while reader.offset() < offsets.end {
-        let left = usize::try_from(offsets.end.since(reader.offset())).unwrap_or(usize::MAX);
-        let batch = reader.next(left).map_err(|error| error.to_string())?;
+        let batch =
+            reader.next_before(offsets.end, usize::MAX).map_err(|error| error.to_string())?;
         let batch =
             batch.ok_or_else(|| format!("this replica ends before offset {}", offsets.end))?;
-        batches.push(batch.rows);
+        batches.extend(batch.runs());
     }
     Ok(batches)
 }

@@ -127,10 +127,8 @@ impl ViewSpool {
         let engine = node.statements.engine(&Caller::Unrestricted);
         let mut writer = self.writer();
         let mut shards = Vec::new();
-        for shard in 0..view.definition.options.sharding.map_or(1, |sharding| sharding.shards) {
-            let Some(mut messages) = engine.export_shard(view, shard).await? else {
-                return Ok(None);
-            };
+        let Some(exports) = engine.export_shards(view).await? else { return Ok(None) };
+        for mut messages in exports {
             while let Some(message) = messages.try_next().await? {
                 let chunk = ViewChunk::from_message(&message).ok_or(CopyError::Incomplete)?;
                 writer = spawn_blocking(move || writer.add(&chunk).map(|()| writer)).await??;

@@ -30,8 +30,9 @@ export function show(body, signal) {
   fill(body, trouble, nodes, map, list);
   poll(signal, 2000, async () => {
     try {
-      const [members, partitions, moves] =
+      const [listed, partitions, moves] =
         await Promise.all([NODES, PARTITIONS, MOVES].map((sql) => rows(sql, signal)));
+      const members = withDistinctNames(listed);
       fill(trouble);
       refill(nodes, members, () => showNodes(members));
       refill(map, [members, partitions, moves], () => showMap(members, partitions, moves));
@@ -41,6 +42,13 @@ export function show(body, signal) {
       throw error;
     }
   });
+}
+
+// Adds its number to each node that shares its name, as those with the default name do.
+function withDistinctNames(members) {
+  const isShared = ({ name }) => members.filter((other) => other.name === name).length > 1;
+  return members.map((member) =>
+    (isShared(member) ? { ...member, name: `${member.name} (n${member.node})` } : member));
 }
 
 const ids = (text) => (text ?? "").split(",").map((id) => Number(id)).filter((id) => id !== 0);

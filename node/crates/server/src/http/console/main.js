@@ -2,6 +2,7 @@
 
 import { onLink, onSignIn } from "./api.js";
 import { fill, h } from "./dom.js";
+import * as overview from "./overview.js";
 import * as cluster from "./cluster.js";
 import * as tables from "./tables.js";
 import * as connectors from "./connectors.js";
@@ -11,13 +12,14 @@ import * as queries from "./queries.js";
 import * as tail from "./tail.js";
 
 const PAGES = [
-  ["cluster", "Cluster", cluster],
+  ["overview", "Overview", overview],
   ["tables", "Streams and views", tables],
   ["load", "Load a file", load],
   ["connectors", "Sources and sinks", connectors],
   ["sql", "SQL", editor],
   ["queries", "Queries", queries],
   ["tail", "Live view", tail],
+  ["cluster", "Cluster", cluster],
 ];
 
 const main = document.getElementById("main");

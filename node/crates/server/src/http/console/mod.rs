@@ -43,7 +43,7 @@ const fn file(name: &'static str, kind: &'static str, text: &'static str) -> Fil
     File { name, kind, text }
 }
 
-const FILES: [File; 20] = [
+const FILES: [File; 23] = [
     file("", HTML, include_str!("index.html")),
     file("app.css", CSS, include_str!("app.css")),
     file("icon.svg", SVG, include_str!("icon.svg")),
@@ -51,6 +51,9 @@ const FILES: [File; 20] = [
     file("api.js", JS, include_str!("api.js")),
     file("dom.js", JS, include_str!("dom.js")),
     file("format.js", JS, include_str!("format.js")),
+    file("overview.js", JS, include_str!("overview.js")),
+    file("lineage.js", JS, include_str!("lineage.js")),
+    file("relation.js", JS, include_str!("relation.js")),
     file("cluster.js", JS, include_str!("cluster.js")),
     file("tables.js", JS, include_str!("tables.js")),
     file("columns.js", JS, include_str!("columns.js")),

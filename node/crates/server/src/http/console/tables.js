@@ -16,7 +16,7 @@ const VIEWS = `SELECT view, max(stream) AS stream, count(*) AS parts, min(state)
   min(watermark) AS watermark, max(last_error) AS last_error
   FROM system.views GROUP BY view, id ORDER BY view, id`;
 
-const POLL_MS = 2000;
+export const POLL_MS = 2000;
 
 // Rates that a line shows: two minutes of them.
 const KEPT_MAX = 60;
@@ -25,7 +25,7 @@ const KEPT_MAX = 60;
 const seen = new Map();
 
 // The rate since the last look, by the difference of two.
-function rateOf(name, ends) {
+export function rateOf(name, ends) {
   const now = performance.now();
   const last = seen.get(name) ?? { rates: [] };
   const grown = last.ends !== undefined && last.ends <= ends;

@@ -2,6 +2,7 @@
 //! names of prepared statements. The session runs these and passes all others to the engine.
 
 mod cursor;
+mod prepare;
 mod setting;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use self::words::Words;
 use super::message::Fault;
 
 pub use self::cursor::{Declare, Distance, Fetch};
+pub use self::prepare::{Execute, Prepare};
 pub use self::setting::Modes;
 
 /// A statement that the session handles itself.
@@ -38,8 +40,16 @@ pub enum SessionCommand {
     Reset(Option<String>),
     /// `SHOW name`, or `SHOW ALL` without a name.
     Show(Option<String>),
+    /// `DISCARD SEQUENCES`
+    DiscardSequences,
     /// `DISCARD ALL`
     DiscardAll,
+    /// `DISCARD TEMP`
+    DiscardTemp,
+    /// `PREPARE name AS statement`
+    Prepare(Prepare),
+    /// `EXECUTE name`
+    Execute(Execute),
     /// `DEALLOCATE name`, or `DEALLOCATE ALL` without a name.
     Deallocate(Option<String>),
     /// `DECLARE name CURSOR FOR query`
@@ -91,8 +101,8 @@ pub fn read(sql: &str) -> Result<Option<SessionCommand>, Fault> {
         "DISCARD" => match words.keyword().as_str() {
             "ALL" => SessionCommand::DiscardAll,
             "PLANS" => SessionCommand::NoOp("DISCARD PLANS"),
-            "SEQUENCES" => SessionCommand::NoOp("DISCARD SEQUENCES"),
-            "TEMP" | "TEMPORARY" => SessionCommand::NoOp("DISCARD TEMP"),
+            "SEQUENCES" => SessionCommand::DiscardSequences,
+            "TEMP" | "TEMPORARY" => SessionCommand::DiscardTemp,
             _ => return Err(Fault::error("42601", "DISCARD takes ALL, PLANS, SEQUENCES or TEMP")),
         },
         "DEALLOCATE" => {
@@ -100,6 +110,15 @@ pub fn read(sql: &str) -> Result<Option<SessionCommand>, Fault> {
             SessionCommand::Deallocate(words.all_or(Words::name)?)
         }
         "DECLARE" => return Ok(Some(SessionCommand::Declare(cursor::declare(&mut words, sql)?))),
+        "PREPARE" if !words.take("TRANSACTION") => {
+            return Ok(Some(SessionCommand::Prepare(prepare::prepare(&mut words, sql)?)));
+        }
+        "EXECUTE" => SessionCommand::Execute(prepare::execute(&mut words)?),
+        "LOCK" => lock(&mut words)?,
+        // Schema dumps name the extension to which the built-in objects belong.
+        "CREATE" if words.take("EXTENSION IF NOT EXISTS") && words.name()? == "alluvium" => {
+            SessionCommand::NoOp("CREATE EXTENSION")
+        }
         "FETCH" => SessionCommand::Fetch(cursor::fetch(&mut words, true)?),
         "MOVE" => SessionCommand::Fetch(cursor::fetch(&mut words, false)?),
         "CLOSE" => SessionCommand::Close(words.all_or(Words::name)?),
@@ -124,6 +143,19 @@ fn end(words: &mut Words, commits: bool) -> Result<SessionCommand, Fault> {
     }
     words.take("AND NO CHAIN");
     Ok(SessionCommand::End { commits, chains: words.take("AND CHAIN") })
+}
+
+/// Accepts the mode that conflicts with no read or write of rows, in which dumps lock tables.
+fn lock(words: &mut Words) -> Result<SessionCommand, Fault> {
+    while !words.take("IN ACCESS SHARE MODE") {
+        if words.next().is_none() {
+            let message = "LOCK is not supported in this mode: use pg_advisory_xact_lock, or \
+                           SELECT … FOR UPDATE";
+            return Err(Fault::error("0A000", message));
+        }
+    }
+    words.take("NOWAIT");
+    Ok(SessionCommand::NoOp("LOCK TABLE"))
 }
 
 fn savepoint(words: &mut Words) -> Result<String, Fault> {

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use alluvium_query::Parameter;
+use alluvium_query::settings::resources::SessionResources;
 use alluvium_query::settings::{ColumnNames, SETTINGS, Setting, SettingChange, SettingError};
 use arrow::array::{ArrayRef, StringArray};
 use arrow::record_batch::RecordBatch;
+use futures::FutureExt;
 
 use super::settings::READ_ONLY;
 use super::transaction::{Status, needs_block};
@@ -35,6 +37,7 @@ impl Session {
             SessionCommand::Fetch(fetch) if fetch.returns_rows => {
                 self.portals.get(&fetch.cursor).and_then(|portal| portal.schema())
             }
+            SessionCommand::Execute(execute) => self.portal_for(execute)?.schema(),
             _ => None,
         };
         portals::columns(schema, formats)
@@ -79,6 +82,20 @@ impl Session {
                 "SHOW"
             }
             SessionCommand::DiscardAll => self.discard_all().map(|()| "DISCARD ALL")?,
+            SessionCommand::DiscardSequences => {
+                self.settings.discard_sequences();
+                "DISCARD SEQUENCES"
+            }
+            SessionCommand::DiscardTemp => {
+                self.resources.discard_tables();
+                "DISCARD TEMP"
+            }
+            SessionCommand::Prepare(prepare) => {
+                self.run_prepare(prepare, bound.sql).boxed().await.map(|()| "PREPARE")?
+            }
+            SessionCommand::Execute(execute) => {
+                return self.run_execute(execute, bound.formats).boxed().await;
+            }
             SessionCommand::Deallocate(Some(name)) => {
                 self.prepared(name)?;
                 self.statements.remove(name);
@@ -122,8 +139,11 @@ impl Session {
         if self.transaction.status != Status::Idle {
             return Err(Fault::error("25001", "DISCARD ALL cannot run inside a transaction block"));
         }
+        self.settings.discard_sequences();
         self.statements.clear();
         self.portals.clear();
+        self.resources.unlock_all();
+        self.resources.discard_tables();
         self.settings.reset();
         Ok(())
     }

@@ -8,6 +8,7 @@ mod copy_in;
 mod copy_out;
 mod cursors;
 mod portals;
+mod prepare;
 mod results;
 mod role;
 mod settings;
@@ -23,6 +24,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_formats::sql::script::split_statements;
 use alluvium_query::settings::SettingValues;
 use alluvium_service::node::Node;
+use alluvium_service::node::session::ClientSession;
 use alluvium_service::statement::{StatementError, sqlstate};
 use tokio::sync::watch;
 
@@ -42,6 +44,8 @@ pub struct Session {
     caller: Caller,
     wire: Wire,
     settings: Settings,
+    /// The advisory locks and temporary tables.
+    resources: Arc<ClientSession>,
     statements: BTreeMap<String, Arc<Prepared>>,
     portals: BTreeMap<String, Portal>,
     /// The number of cursors that the session has declared.
@@ -104,11 +108,13 @@ impl Session {
         cancelled: watch::Receiver<()>,
         stopped: watch::Receiver<bool>,
     ) -> Session {
+        let resources = ClientSession::new(&node);
         Session {
             node,
             caller,
             wire,
             settings: Settings::default(),
+            resources,
             statements: BTreeMap::new(),
             portals: BTreeMap::new(),
             cursor_count: 0,
@@ -131,6 +137,7 @@ impl Session {
             Ok(settings) => self.settings = settings,
             Err(fault) => return self.close(&fault).await,
         }
+        self.settings.attach(Arc::<ClientSession>::clone(&self.resources));
         if let Err(fault) = self.check_current_role().await {
             return self.close(&Fault { severity: "FATAL", ..fault }).await;
         }
@@ -138,6 +145,7 @@ impl Session {
         self.wire.out.key(key.0, key.1);
         self.ready().await?;
         let mut stopped = self.stopped.clone();
+        let resources = Arc::clone(&self.resources);
         loop {
             let idle = self.idle_too_long();
             let message = tokio::select! {
@@ -146,11 +154,14 @@ impl Session {
                 () = async { drop(stopped.wait_for(|stopped| *stopped).await) } => {
                     Err(Fault::fatal("57P01", "the node is stopping"))
                 }
+                error = resources.expiry() => Err(Fault::fatal("57P01", error.to_string())),
                 message = self.wire.next() => Ok(message),
                 fault = idle => Err(fault),
             };
             match message {
                 Ok(Ok(Some(Frontend::Terminate) | None)) => return Ok(()),
+                // The next round reports the expiry.
+                Ok(Ok(Some(_))) if resources.check().is_err() => {}
                 Ok(Ok(Some(message))) => self.handle(message).await?,
                 Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
                     return self.close(&Fault::fatal("08P01", error.to_string())).await;
@@ -201,6 +212,10 @@ impl Session {
         {
             self.wire.out.error(&fault);
         }
+        if let Err(error) = self.resources.settle().await {
+            let reason = format!("advisory locks or temporary tables are freed later: {error}");
+            self.notify(&Fault::warning(reason));
+        }
         self.settings.report(&mut self.wire.out);
         self.wire.out.ready(self.transaction.status as u8);
         self.is_busy = false;
@@ -219,7 +234,9 @@ impl Session {
         let is_simple = matches!(message, Frontend::Query(_));
         let handled = match message {
             Frontend::Query(sql) => self.simple(&sql).await,
-            Frontend::Parse { name, sql, types } => self.parse(name, sql, &types).await,
+            Frontend::Parse { name, sql, types } => {
+                self.prepare(name, sql, &types).await.map(|()| self.wire.out.bare(b'1'))
+            }
             Frontend::Bind { portal, statement, formats, values, result_formats } => {
                 self.bind(portal, &statement, (&formats, &values), result_formats)
             }
@@ -308,6 +325,12 @@ impl Session {
         let count = self.rows(&mut open, columns.as_ref(), u64::MAX).await?;
         let tag = open.tag(count);
         Ok(self.complete(&tag).await?)
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.resources.close();
     }
 }
 

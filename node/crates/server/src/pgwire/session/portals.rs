@@ -7,7 +7,7 @@ use alluvium_formats::postgres::binary::text_of;
 use alluvium_formats::postgres::types::{column_type_of, oid_of};
 use alluvium_formats::sql::script::split_statements;
 use alluvium_formats::sql::subscribe::Subscribe;
-use alluvium_query::{Parameter, ResultShape, StatementDescription};
+use alluvium_query::{Parameter, PreparedPlan, ResultShape, StatementDescription};
 use alluvium_service::statement::{self, StatementError};
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
@@ -30,8 +30,9 @@ const UNDECLARED: [u32; 2] = [0, 705];
 pub(super) struct Prepared {
     sql: String,
     /// The type of each parameter, and the OID under which the client knows it.
-    parameters: Vec<(ColumnType, u32)>,
+    pub(super) parameters: Vec<(ColumnType, u32)>,
     kind: StatementKind,
+    plan: Arc<PreparedPlan>,
 }
 
 enum StatementKind {
@@ -54,14 +55,23 @@ pub(super) struct Portal {
 }
 
 impl Portal {
-    fn new(prepared: Arc<Prepared>, parameters: Vec<Parameter>, formats: Vec<i16>) -> Portal {
+    pub(super) fn new(
+        prepared: Arc<Prepared>,
+        parameters: Vec<Parameter>,
+        formats: Vec<i16>,
+    ) -> Portal {
         Portal { prepared, parameters, formats, open: None, unfetched: None, cursor: None }
     }
 
     /// Returns the portal of a cursor whose query is running.
     pub(super) fn declared(cursor: Cursor, open: OpenResult, is_binary: bool) -> Portal {
         let kind = StatementKind::Engine(ResultShape::Some);
-        let prepared = Arc::new(Prepared { sql: String::new(), parameters: Vec::new(), kind });
+        let prepared = Arc::new(Prepared {
+            sql: String::new(),
+            parameters: Vec::new(),
+            kind,
+            plan: Arc::default(),
+        });
         let portal = Portal::new(prepared, Vec::new(), vec![is_binary.into()]);
         Portal { open: Some(open), cursor: Some(cursor), ..portal }
     }
@@ -77,7 +87,7 @@ impl Portal {
 }
 
 impl Session {
-    pub(super) async fn parse(
+    pub(super) async fn prepare(
         &mut self,
         name: String,
         sql: String,
@@ -108,12 +118,15 @@ impl Session {
                 (vec![type_lookup::parameter()], StatementKind::TypeLookup)
             }
             None => {
-                let described = self.describe(&sql, oids).await?;
+                let mut described = self.describe(&sql, oids).await?;
+                if let ResultShape::Of(schema) = &mut described.rows {
+                    *schema = statement::nullable(schema);
+                }
                 (with_oids(described.parameters, oids), StatementKind::Engine(described.rows))
             }
         };
-        self.statements.insert(name, Arc::new(Prepared { sql, parameters, kind }));
-        self.wire.out.bare(b'1');
+        self.statements
+            .insert(name, Arc::new(Prepared { sql, parameters, kind, plan: Arc::default() }));
         Ok(())
     }
 
@@ -271,7 +284,8 @@ impl Session {
             None => {
                 let mut request = self.request(&portal.prepared.sql);
                 request.parameters = std::mem::take(&mut portal.parameters);
-                request.told = portal.schema().as_ref().map(statement::nullable);
+                request.told = portal.schema();
+                request.prepared = Some(Arc::clone(&portal.prepared.plan));
                 self.open(request).await?
             }
         };

@@ -86,6 +86,7 @@ impl Session {
         mut request: StatementRequest,
     ) -> Result<OpenResult, SessionError> {
         self.check_current_role().await?;
+        self.resources.settle().await.map_err(|error| fault("", &error.into()))?;
         let sql = request.sql.clone();
         let settings = Arc::clone(&request.requester.settings);
         request.transaction = self.enter_statement();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_query::settings::resources::SessionResources;
 use alluvium_query::settings::{
     ROLE, SessionHandle, SessionSettings, Setting, SettingChange, SettingError, SettingValues,
 };
@@ -66,20 +67,22 @@ pub(super) struct SavedSettings {
 }
 
 impl Effective {
-    fn of(values: SettingValues) -> Effective {
+    fn of(values: SettingValues, resources: Option<Arc<dyn SessionResources>>) -> Effective {
         Effective {
             style: Style::of(&values),
             statement_timeout: values.timeout("statement_timeout"),
             idle_timeout: values.timeout("idle_session_timeout"),
             idle_in_transaction_timeout: values.timeout("idle_in_transaction_session_timeout"),
-            engine: Arc::new(SessionSettings::of_session(SessionHandle::new(values))),
+            engine: Arc::new(SessionSettings::of_session(
+                SessionHandle::new(values).with_resources(resources),
+            )),
         }
     }
 }
 
 impl Default for Effective {
     fn default() -> Effective {
-        Effective::of(SettingValues::default())
+        Effective::of(SettingValues::default(), None)
     }
 }
 
@@ -105,8 +108,13 @@ impl Settings {
             committed: values.clone(),
             lasting: values.clone(),
             reported: None,
-            current: Effective::of(values),
+            current: Effective::of(values, None),
         })
+    }
+
+    /// Lets the session's statements take advisory locks and create temporary tables.
+    pub(super) fn attach(&mut self, resources: Arc<dyn SessionResources>) {
+        self.current = Effective::of(self.values().clone(), Some(resources));
     }
 
     pub(super) fn values(&self) -> &SettingValues {
@@ -209,6 +217,11 @@ impl Settings {
         self.reported = Some(values.clone());
     }
 
+    /// Forgets the values that the session has drawn from sequences.
+    pub(super) fn discard_sequences(&mut self) {
+        Arc::make_mut(&mut self.current.engine).session.draws = Some(Arc::default());
+    }
+
     /// Returns true unless `client_min_messages` hides a notice.
     pub(super) fn shows(&self, notice: &Fault) -> bool {
         match self.values().known("client_min_messages") {
@@ -220,7 +233,9 @@ impl Settings {
 
     fn adopt(&mut self, values: SettingValues) {
         if values != *self.values() {
-            self.current = Effective::of(values);
+            let draws = self.current.engine.session.draws.clone();
+            self.current = Effective::of(values, self.current.engine.session.resources().cloned());
+            Arc::make_mut(&mut self.current.engine).session.draws = draws;
         }
     }
 }

@@ -51,6 +51,7 @@ struct Savepoint {
     name: String,
     settings: SavedSettings,
     data: alluvium_query::Savepoint,
+    advisory_locks: usize,
     earlier_cursors: u64,
 }
 
@@ -155,8 +156,10 @@ impl Session {
 
     /// Commits the transaction, which is over even if that fails. A cancel request has no effect.
     pub(super) async fn commit(&mut self) -> Result<(), Fault> {
-        let mut outcome = Ok(());
-        if let Some(data) = self.transaction.data.take() {
+        let mut outcome = self.resources.check();
+        if outcome.is_ok()
+            && let Some(data) = self.transaction.data.take()
+        {
             let requester = self.requester();
             outcome = self.node.statements.commit(&requester, data).await.map(drop);
         }
@@ -177,6 +180,7 @@ impl Session {
 
     /// Keeps or reverts what the transaction did to the session, and closes its portals.
     fn finish_transaction(&mut self, commits: bool) {
+        self.resources.end_transaction();
         if commits {
             self.settings.commit();
         } else {
@@ -224,6 +228,7 @@ impl Session {
         self.transaction.savepoints.push(Savepoint {
             name: name.into(),
             settings: self.settings.save(),
+            advisory_locks: self.resources.lock_mark(),
             data,
             earlier_cursors: self.cursor_count,
         });
@@ -242,9 +247,10 @@ impl Session {
         let index = self.transaction.find(name)?;
         self.transaction.savepoints.truncate(index + 1);
         self.transaction.status = Status::Open;
-        let Savepoint { settings, data, earlier_cursors, .. } =
+        let Savepoint { settings, data, advisory_locks, earlier_cursors, .. } =
             self.transaction.savepoints[index].clone();
         self.settings.restore(settings);
+        self.resources.unlock_since(advisory_locks);
         self.close_cursors_after(earlier_cursors);
         let kept = self.data().roll_back_to(&data);
         self.report_rollback(kept)

@@ -198,6 +198,7 @@ fn is_change(tag: CommandTag) -> bool {
         | CommandTag::Pause(_)
         | CommandTag::Resume(_)
         | CommandTag::Grant
+        | CommandTag::Comment
         | CommandTag::Revoke
         | CommandTag::RebuildView
         | CommandTag::CancelView
@@ -209,6 +210,8 @@ fn is_change(tag: CommandTag) -> bool {
         CommandTag::Insert(_)
         | CommandTag::Update(_)
         | CommandTag::Delete(_)
+        | CommandTag::Truncate
+        | CommandTag::Merge(_)
         | CommandTag::AdvanceConsumer
         | CommandTag::Select
         | CommandTag::Copy(_)

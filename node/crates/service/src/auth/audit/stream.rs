@@ -175,7 +175,8 @@ fn is_transient(error: &AppendError) -> bool {
         | AppendError::Fenced { .. }
         | AppendError::OutOfSequence { .. }
         | AppendError::Refused { .. }
-        | AppendError::Stopping => false,
+        | AppendError::Split
+| AppendError::Stopping => false,
     }
 }
 

@@ -3,10 +3,17 @@
 //! Each attempt reads what the topic has, starts with all rows and sends those that differ, so it
 //! needs no position. The last record of each key then equals the row, even for a key that went
 //! away while the sink was down. A header tells the view's records from any others in the topic.
+//!
+//! The attempt first takes the sink's transactional id. No earlier attempt can then add to what it
+//! reads, so no change is sent twice or out of order.
 
 use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
 
-use alluvium_connectors::kafka::{Polled, Reader, Record, Writer};
+use alluvium_base::clock::Stopwatch;
+use alluvium_connectors::kafka::{
+    Delivery, Isolation, Polled, Reader, Record, TransactionalWriter, Writer,
+};
 use alluvium_formats::print::to_record_values;
 use arrow::array::RecordBatch;
 use bytes::Bytes;
@@ -25,9 +32,23 @@ const VIEW_HEADER: &str = "alluvium.view";
 /// The most records that await their acknowledgement.
 const IN_FLIGHT_MAX: usize = 8_192;
 
+/// The interval at which the sink looks whether another producer's transaction has ended.
+const STABLE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The longest wait for that. It exceeds the default timeout of a transaction.
+const STABLE_WAIT_MAX: Duration = Duration::from_secs(75);
+
+/// The hash for a key whose last record depends on the consumer's isolation. No value has it.
+const UNSETTLED: u128 = 0;
+
+enum Output {
+    Transactional(TransactionalWriter),
+    Idempotent(Writer),
+}
+
 struct Publisher<'a> {
     task: &'a Task,
-    writer: Writer,
+    writer: Output,
     /// The indexes of the key columns in a change.
     key: Vec<usize>,
     /// True if the changes count rows, as those of a dataflow do. Those of a fold replace groups.
@@ -49,18 +70,89 @@ struct Entry {
     published: Option<u128>,
 }
 
-pub(in crate::connector) async fn run(task: &Task, key: Option<&[String]>) -> Result<()> {
+pub(in crate::connector) async fn run(
+    task: &Task,
+    key: Option<&[String]>,
+    delivery: Delivery,
+) -> Result<()> {
     let (connectors, settings) = (&task.node.connectors, task.settings()?);
     let (topic, view) = (task.link.remote.to_string(), task.link.local.clone());
     let (key, counts_rows, has_copies) = key_columns(task, key)?;
     task.copying();
-    let keys = published(&connectors.kafka_reader(&settings, &topic).await?, &view).await?;
-    let (writer, changed) = (connectors.kafka_writer(&settings, &topic).await?, HashMap::new());
+    let reader = connectors.kafka_sink_reader(&settings, &topic, Isolation::Committed).await?;
+    // This checks that the brokers are allowed and reachable, before the writer asks for its id.
+    reader.partitions().await?;
+    let writer = open_output(task, &topic, delivery).await?;
+    let keys = match delivery {
+        Delivery::AtLeastOnce => published(&reader, &view).await?,
+        Delivery::Auto | Delivery::ExactlyOnce => {
+            let all =
+                connectors.kafka_sink_reader(&settings, &topic, Isolation::Uncommitted).await?;
+            if !becomes_stable(&reader, &all).await? {
+                degrade(task, delivery, "another producer keeps a transaction open in the topic")?;
+            }
+            settled(&reader, &all, &view).await?
+        }
+    };
+    drop(reader);
+    let changed = HashMap::new();
     let too_large = BTreeSet::new();
     let mut publisher =
         Publisher { task, writer, key, counts_rows, has_copies, keys, changed, too_large };
     with_changes(task, Begin::Snapshot, Steps::Combined, |messages| publisher.follow(messages))
         .await
+}
+
+async fn open_output(task: &Task, topic: &str, delivery: Delivery) -> Result<Output> {
+    let connectors = &task.node.connectors;
+    let settings = task.settings()?;
+    if delivery != Delivery::AtLeastOnce {
+        let id = task.remote_name();
+        let error = match connectors.kafka_transactional_writer(&settings, topic, &id).await {
+            Ok(writer) => return Ok(Output::Transactional(writer)),
+            Err(error) => format!("cannot use the transactional id {id}: {error}"),
+        };
+        degrade(task, delivery, &error)?;
+    }
+    Ok(Output::Idempotent(connectors.kafka_writer(&settings, topic).await?))
+}
+
+/// Reports the cause for which a sink may repeat values, or fails if it must not.
+fn degrade(task: &Task, delivery: Delivery, cause: &str) -> Result<()> {
+    if delivery == Delivery::ExactlyOnce {
+        return Err(TaskError::Other(cause.into()));
+    }
+    task.fail(&format!("writing at least once; {cause}"));
+    task.recovered();
+    Ok(())
+}
+
+/// Waits for the topic's open transactions, which hide the committed records after their first.
+async fn becomes_stable(committed: &Reader, all: &Reader) -> Result<bool> {
+    let watch = Stopwatch::start();
+    for partition in all.partitions().await? {
+        let end = all.offsets(partition).await?.end;
+        while committed.offsets(partition).await?.end < end {
+            if STABLE_WAIT_MAX < watch.elapsed() {
+                return Ok(false);
+            }
+            tokio::time::sleep(STABLE_INTERVAL).await;
+        }
+    }
+    Ok(true)
+}
+
+/// Like [`published`], for a topic to which the sink may have written in transactions.
+async fn settled(committed: &Reader, all: &Reader, view: &str) -> Result<HashMap<Bytes, Entry>> {
+    // Java's consumer reads aborted records by default, so a key that ends with one is sent again.
+    let (mut keys, mut last) = tokio::try_join!(published(committed, view), published(all, view))?;
+    for (key, entry) in &mut keys {
+        if last.remove(key).is_none_or(|last| last.published != entry.published) {
+            entry.published = Some(UNSETTLED);
+        }
+    }
+    keys.extend(last.into_keys().map(|key| (key, Entry { count: 0, published: Some(UNSETTLED) })));
+    Ok(keys)
 }
 
 /// Returns the key's columns, and the flags `counts_rows` and `has_copies` of a [`Publisher`].
@@ -201,9 +293,12 @@ impl Publisher<'_> {
             }
         }
         for records in records.chunks(IN_FLIGHT_MAX) {
-            // A topic knows no epochs, so a former runner has to stop by itself.
+            // Without transactions, a former runner has to stop by itself.
             self.task.check_in_charge().await?;
-            let refused = self.writer.write(records).await?;
+            let refused = match &self.writer {
+                Output::Transactional(writer) => writer.write(records).await?,
+                Output::Idempotent(writer) => writer.write(records).await?,
+            };
             let rows = refused.into_iter().filter(|record| record.value.is_some());
             self.too_large.extend(rows.filter_map(|record| record.key.clone()));
         }

@@ -6,5 +6,6 @@ pub(super) mod files;
 pub(super) mod kafka;
 pub(super) mod postgres;
 mod postgres_watch;
+pub(super) mod records;
 mod subscription;
 pub(super) mod webhook;

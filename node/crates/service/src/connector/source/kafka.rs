@@ -21,12 +21,13 @@ use alluvium_runtime::error::AppendError;
 use alluvium_runtime::ingest::ClientRows;
 use futures::future::try_join_all;
 
+use super::unchanged;
 use super::writer::{Writer, partition_producer, topic_producer};
 use crate::append::Input;
 use crate::connector::task::{Result, Task, TaskError};
 
 /// The interval at which new partitions are looked for, and the topic's id is checked.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(3);
+pub(super) const DISCOVERY_INTERVAL: Duration = Duration::from_secs(3);
 
 struct Source<'a> {
     task: &'a Task,
@@ -58,7 +59,11 @@ pub(in crate::connector) async fn run(task: &Task, options: &ConsumeOptions) -> 
                 place.insert(source.open(number).await?);
             }
         }
-        source.check_topic_id(&mut identity, &feeds).await?;
+        let has_read =
+            |feed: &Feed| feed.writer.position() != 0 || feed.writer.unfinished().is_some();
+        let has_start = options.start.offsets.values().any(|offset| *offset != 0);
+        let has_offsets = has_start || feeds.values().any(has_read);
+        check_topic_id(&source.reader, &mut identity, has_offsets).await?;
         let discovered = Stopwatch::start();
         while discovered.elapsed() < DISCOVERY_INTERVAL {
             let polled = source.reader.poll().await?;
@@ -82,51 +87,58 @@ pub(in crate::connector) async fn run(task: &Task, options: &ConsumeOptions) -> 
     }
 }
 
-impl Source<'_> {
-    /// Stores the topic's id, and fails if the source's offsets belong to another.
-    async fn check_topic_id(
-        &self,
-        identity: &mut Writer,
-        feeds: &BTreeMap<i32, Feed>,
-    ) -> Result<()> {
-        let stored = identity.position();
-        let Some(id) = self.reader.topic_id().await?.filter(|id| *id != stored) else {
-            return Ok(());
-        };
-        let has_read =
-            |feed: &Feed| feed.writer.position() != 0 || feed.writer.unfinished().is_some();
-        let has_start = self.options.offsets.values().any(|offset| *offset != 0);
-        if stored != 0 && (has_start || feeds.values().any(has_read)) {
-            let reason = "the topic was created again, so the source's offsets belong to other \
-                          records; drop the source and create it again";
-            return Err(TaskError::Other(reason.into()));
-        }
-        identity.mark(id).await
+/// Stores the topic's id, and fails if the source has offsets that belong to another.
+pub(super) async fn check_topic_id(
+    reader: &Reader,
+    identity: &mut Writer,
+    has_offsets: bool,
+) -> Result<()> {
+    let stored = identity.position();
+    let Some(id) = reader.topic_id().await?.filter(|id| *id != stored) else {
+        return Ok(());
+    };
+    if stored != 0 && has_offsets {
+        let reason = "the topic was created again, so the source's offsets belong to other \
+                      records; drop the source and create it again";
+        return Err(TaskError::Other(reason.into()));
     }
+    identity.mark(id).await
+}
 
+/// Returns the offset at which a partition is read on: `offset`, unless Kafka has deleted that.
+pub(super) async fn resume_at(
+    task: &Task,
+    reader: &Reader,
+    number: i32,
+    offset: i64,
+) -> Result<i64> {
+    let held = reader.offsets(number).await?;
+    if held.end < offset {
+        return Err(TaskError::Other(format!(
+            "partition {number} of the topic ends at {}, before offset {offset}; if the topic was \
+             created again, create the source again",
+            held.end
+        )));
+    }
+    if offset < held.start {
+        let last = held.start - 1;
+        task.fail(&format!(
+            "Kafka deleted the offsets {offset} to {last} of partition {number} before they were \
+             read"
+        ));
+    }
+    Ok(offset.max(held.start))
+}
+
+impl Source<'_> {
     /// Fences earlier attempts at a partition, and starts to read where they stopped.
     async fn open(&self, number: i32) -> Result<Feed> {
         let name = partition_producer(self.task.object.id, number);
         let writer = Writer::open_as(self.task, &self.task.link.local, &name).await?;
         let stored = Some(writer.position().cast_signed()).filter(|offset| *offset != 0);
-        let mut next = stored.or(self.options.offsets.get(&number).copied());
+        let mut next = stored.or(self.options.start.offsets.get(&number).copied());
         if let Some(offset) = next {
-            let held = self.reader.offsets(number).await?;
-            if held.end < offset {
-                return Err(TaskError::Other(format!(
-                    "partition {number} of the topic ends at {}, before offset {offset}; if the \
-                     topic was created again, create the source again",
-                    held.end
-                )));
-            }
-            if offset < held.start {
-                let last = held.start - 1;
-                self.task.fail(&format!(
-                    "Kafka deleted the offsets {offset} to {last} of partition {number} before \
-                     they were read"
-                ));
-                next = None;
-            }
+            next = Some(resume_at(self.task, &self.reader, number, offset).await?);
         }
         self.reader.assign(number, next).await?;
         Ok(Feed { number, writer, records: Vec::new(), is_at_end: false })
@@ -143,7 +155,9 @@ impl Source<'_> {
                 }
                 None => (feed.records.len().min(count_max), BATCH_BYTES_MAX / 2),
             };
-            let (input, count) = self.input(feed.number, &feed.records[..count], bytes_max).await?;
+            let (mut input, count) = self.input(feed, count, bytes_max).await?;
+            input.partition =
+                self.options.partitions.map(|count| feed.number.cast_unsigned() % count);
             let source = input.source.clone();
             let end = unfinished.unwrap_or_else(|| feed.records[count - 1].offset + 1);
             let mut appended = feed.writer.append(input, end.cast_unsigned()).await;
@@ -178,12 +192,9 @@ impl Source<'_> {
     }
 
     /// Converts records until decoding has made `bytes_max` of them. Also returns their number.
-    async fn input(
-        &self,
-        number: i32,
-        records: &[Record],
-        bytes_max: usize,
-    ) -> Result<(Input, usize)> {
+    async fn input(&self, feed: &Feed, count: usize, bytes_max: usize) -> Result<(Input, usize)> {
+        let number = feed.number;
+        let records = &feed.records[..count];
         let stream = self.task.stream()?;
         let schema = &stream.definition.schema;
         let source = format!("topic {}, partition {number}", self.task.link.remote);
@@ -194,14 +205,18 @@ impl Source<'_> {
         let registry = self.registry.as_ref();
         let is_debezium = format == Format::Debezium;
         let reading = Reading { schema, registry, is_debezium, keeps_going: true, bytes_max };
-        let found = decode(records, reading).await?;
+        let mut found = decode(records, reading).await?;
+        if is_debezium {
+            let is_resent = feed.writer.unfinished().is_some();
+            Box::pin(unchanged::fill(self.task, records, reading, is_resent, &mut found)).await?;
+        }
         let rows = ClientRows::Datums(found.rows.into());
         let input = Input { bad: found.bad, source, positions: found.offsets, ..rows.into() };
         Ok((input, found.record_count))
     }
 }
 
-fn raw_input(schema: &StreamSchema, records: &[Record]) -> Result<Input> {
+pub(super) fn raw_input(schema: &StreamSchema, records: &[Record]) -> Result<Input> {
     if !schema.is_raw() {
         return Err(TaskError::Other(format!("the stream must have the columns {}", raw::COLUMNS)));
     }

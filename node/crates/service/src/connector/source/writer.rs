@@ -1,10 +1,11 @@
 //! The producer through which a source appends, or a webhook sink keeps its state, one batch at a
 //! time.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use alluvium_core::foreign::{Link, Remote};
-use alluvium_core::ids::{Sequence, StreamId};
+use alluvium_core::ids::{Offset, Sequence, StreamId};
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::ProducerSequence;
 use alluvium_core::schema::table::DELETED;
@@ -128,6 +129,11 @@ impl Writer {
     /// Returns the number of the next batch.
     pub(super) fn next(&self) -> Sequence {
         self.producer.next
+    }
+
+    /// Returns the stamp with which a mirror extends a partition by some offsets.
+    pub(super) fn mirror_stamp(&self, offsets: Range<Offset>) -> ProducerSequence {
+        ProducerSequence::of_mirror(self.producer.id, self.producer.epoch, offsets)
     }
 
     /// Stores a position without rows.

@@ -170,6 +170,7 @@ impl Shape {
             event_time: Some(3),
             appended_at: Some(4),
             options: ViewOptions {
+                extends: None,
                 layered: false,
                 retention: self.retention.map(micros),
                 lateness: micros(self.lateness),
@@ -177,6 +178,7 @@ impl Shape {
                 on_error: self.on_error,
                 dataflow: false,
                 sharding: None,
+                stages: None,
                 final_after: None,
                 idle_after: None,
                 change_log: None,

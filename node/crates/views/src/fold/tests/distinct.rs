@@ -148,7 +148,9 @@ fn run(seed: u64, window: WindowKind) -> bool {
         fold(&mut plain, &nothing, &events);
         let expected = read(&plain, &nothing);
         let mut ahead = Merge::new(Arc::clone(&definition)).unwrap();
-        state.read_ahead(&[batch(&events)], &Keys::All, &stored, &mut ahead).unwrap();
+        state
+            .read_ahead(&[(state.progress().next, batch(&events))], &Keys::All, &stored, &mut ahead)
+            .unwrap();
         assert_eq!(shown(&ahead.finish().unwrap()), expected, "seed {seed}, ahead");
         fold(&mut state, &stored, &events);
         all.extend(events);

@@ -108,7 +108,10 @@ impl Live {
             return;
         }
         let half = rows.num_rows() / 2;
-        let ahead = [rows.slice(0, half), rows.slice(half, rows.num_rows() - half)];
+        let ahead = [
+            (next, rows.slice(0, half)),
+            (next.advance(half as u64), rows.slice(half, rows.num_rows() - half)),
+        ];
         let keys = self.some_keys();
         let mut merge =
             self.random.pick(&[Merge::new, Merge::disjoint])(Arc::clone(&self.definition)).unwrap();

@@ -4,6 +4,9 @@
 //! result is a function of its events, so the two must be equal bit for bit. That finds state which
 //! is damaged or stale, but a faulty operator agrees with itself. The whole result is therefore
 //! also compared with the view's [`query`].
+//!
+//! A view with stages may not fit one node, so it gets a second copy only if the query leaves
+//! doubt.
 
 mod matcher;
 mod query;
@@ -26,6 +29,7 @@ use self::matcher::Difference;
 use self::query::{Outcome, QueryAudit};
 use crate::catalog::system::{big, maybe_text, text};
 use crate::context::copy_audit::{DIFFERS, EQUAL_EXCEPT_QUARANTINED, NOT_COMPARABLE};
+use crate::context::shard_audit::SecondCopy;
 use crate::context::{Context, QueryResult};
 use crate::host::Freshness;
 use crate::output;
@@ -37,6 +41,9 @@ pub(crate) async fn audit_dataflow(
 ) -> Result<QueryResult, SqlError> {
     let mut result = if context.holds_whole(view) {
         context.audit_copy(view, plan).await?
+    } else if plan.has_stages() {
+        let digests = Box::pin(context.audit_stages(view, plan, SecondCopy::Omitted)).await?;
+        QueryResult::of(digests, CommandTag::AuditView)
     } else {
         audit_shards(context, view, plan).await?
     };
@@ -57,6 +64,15 @@ pub(crate) async fn audit_dataflow(
         }
         if let Some(reason) = omission(context, view, plan)? {
             outcome = Outcome::NotCompared(reason.into());
+        }
+        let is_decided = match &outcome {
+            Outcome::Equal { open_columns } => open_columns.is_empty(),
+            Outcome::Differs(_) => true,
+            Outcome::NotCompared(_) => false,
+        };
+        if plan.has_stages() && !is_decided {
+            let compared = Box::pin(audit_shards(context, view, plan)).await?.collect().await?;
+            copies = concat_batches(&result.schema, &compared)?;
         }
         copies = with_outcome(&copies, outcome)?;
     }

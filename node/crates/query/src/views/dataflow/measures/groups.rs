@@ -16,7 +16,6 @@ use datafusion::logical_expr::{Aggregate, LogicalPlan, Projection};
 use super::{Extension, Replacement, Rewritten, aggregates_of, columns_of, left_join, named_like};
 use crate::views::dataflow::inline::mirror_number;
 use crate::views::dataflow::parts::{Part, Parts, Place, Reading, last_aggregate};
-use crate::views::dataflow::shards::Shard;
 use crate::views::dataflow::{builder_for, lowered, optimize};
 use crate::views::placeholder::stream_of;
 
@@ -28,6 +27,12 @@ impl Replacement<'_> {
     /// predecessor.
     pub fn over_groups(&self, mut parts: Parts) -> Result<Option<Rewritten>, SqlError> {
         let Reading::Groups(known) = parts.reading.clone() else { return Ok(None) };
+
+        // The places number the calls, so they are void once a contained view has gained one.
+        let calls: usize = self.pairing.formers.iter().map(|it| it.aggr_expr.len()).sum();
+        if self.former_stored.parts.as_ref().is_some_and(|stored| stored.measures.len() != calls) {
+            return Ok(None);
+        }
         let chosen = self.choose(&mut parts, known)?;
         parts.kept = parts.all.len();
 
@@ -103,34 +108,24 @@ impl Replacement<'_> {
             alone.ok().map(|it| it.fingerprint)
         };
 
-        // Find the node of each aggregate that the predecessor runs. All shards have the same.
-        let shard = self.options.sharding.map(|it| Shard::new(0, it.shards, None));
-        let mut running = self.former_stored.query.clone();
-        if let Some(shard) = &shard {
-            running = shard.of_query(&running)?;
-        }
+        // Find the node of each aggregate that the predecessor runs.
+        let running = &self.former_stored.query;
         let mut builder = builder_for(self.state, views, self.options);
-        builder.lower(&running)?;
+        builder.lower(running)?;
         let mut nodes = BTreeMap::new();
-        for plan in aggregates_of(&running)?.into_iter().map(LogicalPlan::Aggregate) {
+        for plan in aggregates_of(running)?.into_iter().map(LogicalPlan::Aggregate) {
             nodes.extend(fingerprint(&plan).zip(builder.lowered.get(&plan).map(|it| it.node)));
         }
         nodes.retain(|_, node| !self.former_plan.graph.frees(*node));
 
-        // Look for one with the operators of the part, either whole or divided by one of its keys.
+        // Look for one with the operators of the part.
         let plan = optimize(self.state, LogicalPlan::Aggregate(aggregate.clone()), self.options)?;
         let keys = aggregate.group_expr.len();
-        let shard_keys = (0..keys).filter(|_| shard.is_some()).map(Some);
-        for shard_key in [None].into_iter().chain(shard_keys) {
-            let part = Part { plan: plan.clone(), shard_key, origin: None };
-            let own = shard.as_ref().map_or_else(|| Ok(plan.clone()), |it| it.of_part(&part))?;
-            let origin = last_aggregate(&own).and_then(|it| nodes.get(&fingerprint(it)?));
-            let Some(&origin) = origin else { continue };
-            let first = parts.push(Part { origin: Some(origin), ..part });
-            let calls = (keys..plan.schema().fields().len()).map(|column| (first, column));
-            return Ok(Some(Place { first, calls: calls.collect() }));
-        }
-        Ok(None)
+        let origin = last_aggregate(&plan).and_then(|it| nodes.get(&fingerprint(it)?));
+        let Some(&origin) = origin else { return Ok(None) };
+        let columns = keys..plan.schema().fields().len();
+        let first = parts.push(Part { plan, origin: Some(origin) });
+        Ok(Some(Place { first, calls: columns.map(|column| (first, column)).collect() }))
     }
 
     /// Adds the part for the new calls of an aggregate, if it needs one, and returns its place.
@@ -143,17 +138,13 @@ impl Replacement<'_> {
         let new = parts.all.len();
         if former.is_none() || extension.sources.contains(&None) {
             let plan = match former {
-                Some(former) if extension.is_session(parts.all[former.first].shard_key) => {
-                    self.part_with_stored_events(extension, parts)?
-                }
                 Some(former) if extension.session().is_some() => {
                     extension.part_in_all_sessions(parts.scan(former.first)?)?
                 }
                 _ => extension.new_part()?,
             };
             let plan = optimize(self.state, plan, self.options)?;
-            let shard_key = former.and_then(|former| parts.all[former.first].shard_key);
-            parts.push(Part { plan, shard_key, origin: None });
+            parts.push(Part { plan, origin: None });
         }
 
         let mut added = (extension.key_count()..).map(|column| (new, column));

@@ -16,7 +16,6 @@ use super::sessions::{FinalSessions, with_last_time};
 use super::{Extension, Replacement, Rewritten, columns_of, left_join, named_like};
 use crate::views::dataflow::optimize;
 use crate::views::dataflow::parts::{Part, Parts, Reading};
-use crate::views::dataflow::shards::Shard;
 
 impl Replacement<'_> {
     /// Returns the query over the former result, unless that lacks rows or values which it needs.
@@ -44,12 +43,9 @@ impl Replacement<'_> {
         // The new calls can be joined only if it shows all keys.
         if extension.sources.contains(&None) {
             let Some(mut keys) = keys else { return Ok(None) };
-            let shard_key = keys.iter().position(|key| Some(*key) == parts.all[result].shard_key);
             let plan = if let Reading::Sessions(_) = parts.reading {
                 keys.push(stored.len() - 1);
-                let shows_all = shown.conditions.is_empty()
-                    && parts.cut.quarantined == 0
-                    && !extension.is_session(shard_key);
+                let shows_all = shown.conditions.is_empty() && parts.cut.quarantined == 0;
                 let finals = match self.options.retention {
                     Some(_) => FinalSessions::WithLastTimes,
                     None if shows_all => FinalSessions::Complete,
@@ -62,7 +58,7 @@ impl Replacement<'_> {
                 self.part_with_stored_events(extension, &parts)?
             };
             let plan = optimize(self.state, plan, self.options)?;
-            let new = parts.push(Part { plan, shard_key, origin: None });
+            let new = parts.push(Part { plan, origin: None });
             let scan = parts.scan(new)?;
             for (index, value) in extension.added().zip(&columns_of(scan.schema())[keys.len()..]) {
                 substitutes.push((calls[index].clone(), extension.or_empty(index, value)?));
@@ -111,18 +107,7 @@ impl Replacement<'_> {
             None => (query.clone(), Reading::Result),
         };
 
-        // Find the column by which the shards have divided the result.
-        let mut part = Part { plan, shard_key: None, origin: None };
-        if let Some(sharding) = self.options.sharding {
-            let shard = Shard::new(0, sharding.shards, self.former_stored.parts.as_ref());
-            let running = shard.of_query(&part.plan)?;
-            let columns = keys.into_iter().flatten().copied().chain(0..shown.columns.len());
-            let mut candidates = columns.map(|it| Part { shard_key: Some(it), ..part.clone() });
-            let found = candidates.find(|it| shard.of_part(it).is_ok_and(|plan| plan == running));
-            let Some(found) = found else { return Ok(None) };
-            part = found;
-        }
-        let number = parts.push(part);
+        let number = parts.push(Part { plan, origin: None });
         parts.kept = parts.all.len();
         parts.reading = reading;
         Ok(Some(number))

@@ -101,11 +101,6 @@ impl Extension {
         session_of(&self.aggregate)
     }
 
-    /// Returns true if the key with this index is a session.
-    pub(super) fn is_session(&self, key: Option<usize>) -> bool {
-        self.session().is_some_and(|(index, _)| Some(index) == key)
-    }
-
     /// Returns the query for the keys and the new calls, given the groups of all sessions.
     pub(super) fn part_in_all_sessions(&self, rows: LogicalPlan) -> Result<LogicalPlan, SqlError> {
         // Each session reaches up to the next, so its first time can stand in for its last.

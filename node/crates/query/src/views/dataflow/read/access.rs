@@ -52,6 +52,10 @@ impl Access {
             if field.data_type().is_nested() || field.data_type().is_floating() && !is_canonical {
                 break;
             }
+            // Another node may store added columns elsewhere. The primary key precedes them.
+            if !is_canonical && plan.first_added_column().is_some_and(|first| first <= *column) {
+                break;
+            }
             if let Some(values) = terms.iter().find_map(|term| listed(term, field)) {
                 used += 1;
                 let values = canonical(&ScalarValue::iter_to_array(values)?);
@@ -86,6 +90,23 @@ impl Access {
     pub fn narrowness(&self) -> (usize, usize) {
         (self.fixed + usize::from(1 < self.ranges.len()), self.restricted)
     }
+}
+
+/// Returns the primary keys to which terms limit the rows of a table, as an array for each column.
+pub(super) fn listed_keys(plan: &DataflowPlan, terms: &[&Expr]) -> Option<Vec<ArrayRef>> {
+    let mut lists = Vec::new();
+    for (column, _) in &plan.order {
+        let field = plan.graph.output.schema().field(*column);
+        lists.push(terms.iter().find_map(|term| listed(term, field))?);
+    }
+    if 1 < lists.iter().filter(|list| list.len() != 1).count() {
+        return None;
+    }
+    let count = lists.iter().map(Vec::len).max()?;
+    lists
+        .into_iter()
+        .map(|list| ScalarValue::iter_to_array(list.into_iter().cycle().take(count)).ok())
+        .collect()
 }
 
 /// Returns the values to which a term limits a column.

@@ -28,7 +28,17 @@ impl Log<'_> {
         pins: &[PartitionPin],
         columns: &[usize],
     ) -> Result<SendableRecordBatchStream, SqlError> {
-        let (snapshot, footers) = (ReadSnapshot::of(pins), Arc::clone(self.footers));
+        self.read_snapshot(stream, ReadSnapshot::of(pins), columns).await
+    }
+
+    /// Like [`Log::read`], for the events of a snapshot.
+    pub(crate) async fn read_snapshot(
+        self,
+        stream: &Arc<Stream>,
+        snapshot: ReadSnapshot,
+        columns: &[usize],
+    ) -> Result<SendableRecordBatchStream, SqlError> {
+        let footers = Arc::clone(self.footers);
         let table = StreamTable::new(stream, HiddenColumns::Included, snapshot, footers);
         let plan = table.scan(self.session, Some(&columns.to_vec()), &[], None).await?;
         Ok(execute_stream(plan, Arc::new(TaskContext::from(self.session)))?)

@@ -3,15 +3,17 @@
 //! A scan begins to read a snapshot during physical planning, and the dataflow goes on meanwhile.
 //! Rows are read in stored order and only as fast as they are consumed.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::view::View;
 use alluvium_dataflow::plan::DataflowPlan;
-use alluvium_dataflow::reading::Reading;
+use alluvium_dataflow::reading::{Reading, SENT_RANGES_MAX};
 use alluvium_dataflow::rows::{Batches, Chosen};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Index, Stored};
+use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
@@ -30,7 +32,9 @@ use futures::stream;
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 
-use super::access::Access;
+use super::access::{Access, listed_keys};
+use crate::distributed::routing::Routing;
+use crate::distributed::snapshot_scan::SnapshotScanExec;
 use crate::scan::table::{HiddenColumns, visible};
 use crate::views::dataflow::clock::SharedTime;
 
@@ -46,6 +50,8 @@ pub(crate) struct RowsTable {
     source: Arc<OnceLock<Source>>,
     /// True for a companion whose rows the statement could also compute.
     pub(crate) is_optional: bool,
+    /// The hashes of the only keys of a table that the statement reads.
+    pub(crate) key_hashes: OnceLock<Vec<u64>>,
     /// Receives the time of the copy, for a statement that needs it.
     pub(crate) time: Option<SharedTime>,
 }
@@ -75,6 +81,7 @@ impl RowsTable {
             chosen: None,
             source: Arc::default(),
             is_optional: false,
+            key_hashes: OnceLock::new(),
             time: None,
         }
     }
@@ -118,21 +125,43 @@ impl RowsTable {
     /// Begins to read the rows that may pass some filters. Returns the number of their order, and
     /// the rows of each shard.
     async fn begin(&self, filters: &[Expr]) -> Result<(usize, Vec<Batches>), SqlError> {
-        let plan = &self.plan;
         let reading = self.reading()?;
         if let Some(Chosen { order, range }) = self.chosen.clone() {
             return reading.begin(order, vec![range]).await;
         }
-        let mut terms: Vec<Expr> = filters.iter().flat_map(split_conjunction).cloned().collect();
-        if plan.is_table && reading.entries.is_none() {
-            // Another node may store added columns elsewhere. Only the key is first in every copy.
-            let schema = plan.graph.output.schema();
-            let is_key =
-                |name: &String| plan.order.iter().any(|(key, _)| schema.field(*key).name() == name);
-            terms.retain(|term| term.column_refs().iter().all(|column| is_key(&column.name)));
-        }
-        let Access { order, ranges, .. } = Access::best(self, &terms)?;
+        let Access { order, ranges, .. } = self.access(filters)?;
         reading.begin(order, ranges).await
+    }
+
+    fn access(&self, filters: &[Expr]) -> Result<Access, SqlError> {
+        Access::best(self, &Vec::from_iter(filters.iter().flat_map(split_conjunction).cloned()))
+    }
+
+    /// Returns the primary keys to which filters limit a table, as an array for each column.
+    pub(crate) fn keys_in(&self, filters: &[Expr]) -> Option<Vec<ArrayRef>> {
+        let terms = Vec::from_iter(filters.iter().flat_map(split_conjunction));
+        self.plan.is_table.then(|| listed_keys(&self.plan, &terms))?
+    }
+
+    /// Plans a scan on the nodes that have the rows, unless the statement needs only the first
+    /// ones.
+    fn scan_in_place(
+        &self,
+        routing: Arc<Routing>,
+        projection: &[usize],
+        filters: &[Expr],
+    ) -> Result<Option<SnapshotScanExec>, SqlError> {
+        let reading = self.reading()?;
+        let is_short = self.chosen.is_some() || reading.is_by_key.load(Ordering::Relaxed);
+        let Some(rows) = reading.leased().filter(|_| !is_short) else { return Ok(None) };
+        let Access { order, mut ranges, .. } = self.access(filters)?;
+        if SENT_RANGES_MAX < ranges.len() {
+            ranges = vec![self.plan.order(order).all()];
+        }
+        let scans = rows.scans(order, &ranges);
+        let schema = self.plan.graph.output.schema();
+        SnapshotScanExec::new(&self.view.definition.name, rows, scans, schema, projection, routing)
+            .map(Some)
     }
 
     /// Supplies the rows. The caller must keep them until the physical plan is complete.
@@ -176,15 +205,21 @@ impl TableProvider for RowsTable {
 
     async fn scan(
         &self,
-        _: &dyn Session,
+        state: &dyn Session,
         projection: Option<&Vec<usize>>,
         filters: &[Expr],
         limit: Option<usize>,
     ) -> Result<Arc<dyn ExecutionPlan>> {
-        let (order, batches) = self.begin(filters).await?;
         let schema = Arc::clone(self.plan.graph.output.schema());
         let projection =
             projection.cloned().unwrap_or_else(|| (0..self.shown.fields().len()).collect());
+        let routing = state.config().get_extension::<Routing>();
+        if let Some(routing) = routing.filter(|it| limit.is_none() && it.covers_rows(self.view.id))
+            && let Some(scan) = self.scan_in_place(routing, &projection, filters)?
+        {
+            return Ok(Arc::new(scan));
+        }
+        let (order, batches) = self.begin(filters).await?;
         if self.source.get().is_some_and(|source| source.is_reread) {
             let batches = [stream::iter(batches).flatten().try_collect().await?];
             return Ok(MemorySourceConfig::try_new_exec(&batches, schema, Some(projection))?);

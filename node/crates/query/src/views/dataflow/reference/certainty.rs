@@ -9,8 +9,9 @@ use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 
 use super::choices::{RANKS, counts_rows};
+use crate::views::dataflow::collected::COLLECTED;
 use crate::views::dataflow::function_of;
-use crate::views::fold::aggregate_calls::call_of;
+use crate::views::fold::aggregate_calls::dataflow_call_of;
 
 /// How far two correct computations of a column agree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,10 +111,13 @@ impl Inputs {
         if !self.of(expr).is_exact() {
             return Certainty::Open;
         }
-        if matches!(function.func.name(), "exact_sum" | "exact_avg") {
+        if matches!(function.func.name(), "exact_sum" | "exact_avg")
+            || COLLECTED.contains(&function.func.name())
+        {
             return Certainty::Exact;
         }
-        let planned = call_of(function, &result, &|argument| Ok(argument.get_type(input)?));
+        let planned =
+            dataflow_call_of(function, &result, &|argument| Ok(argument.get_type(input)?));
         let Some(call) = planned.ok().map(|planned| planned.call) else { return Certainty::Open };
         match call.aggregate {
             _ if call.output == AggregateMode::State => Certainty::Open,
@@ -142,6 +146,7 @@ impl Inputs {
             | Aggregate::Last { .. }
             | Aggregate::ApproxDistinct
             | Aggregate::ApproxQuantile { .. }
+            | Aggregate::Collected { .. }
             | Aggregate::Histogram { .. } => Certainty::Exact,
         }
     }

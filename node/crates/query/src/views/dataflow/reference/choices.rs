@@ -114,6 +114,11 @@ fn settle_call(call: &mut AggregateFunction, result: &DataType, input: &DFSchema
     let params = &mut call.params;
     match (call.func.name(), params.args.clone().as_slice()) {
         ("first_value", [value]) => params.order_by.push(value.clone().sort(true, false)),
+        ("array_agg" | "string_agg", [value, ..])
+            if params.order_by.iter().all(|key| key.expr != *value) =>
+        {
+            params.order_by.push(value.clone().sort(true, false));
+        }
         ("last_value", [value]) => params.order_by.push(value.clone().sort(false, true)),
         (name @ ("arg_min" | "arg_max"), [value, key])
             if !params.distinct && value.get_type(input)? == *result =>

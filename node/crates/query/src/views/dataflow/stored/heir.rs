@@ -1,7 +1,7 @@
 //! Composes and stores the plan of a generation that inherits the state of a dataflow (ADR 0024).
 //!
 //! ```text
-//! parts:   list of (node | shard key: optional u64 | origin: optional u64) | kept u64 | reading
+//! parts:   list of (node | origin: optional u64) | kept u64 | reading
 //!          | measures: list of text | starts: positions | cut: the bytes of a progress
 //! reading: "groups" | list of (aggregate u64 | first part u64 | list of (part u64 | column u64))
 //!          or "result", or "sessions" | keys: list of u64
@@ -18,6 +18,7 @@ use datafusion::logical_expr::LogicalPlan;
 
 use super::Planner;
 use super::codec::{Decoder, Encoder, Result, malformed, unknown};
+use crate::views::dataflow::inline::{HorizonView, ViewsRead};
 use crate::views::dataflow::measures::{Pairing, Replacement, Rewritten};
 use crate::views::dataflow::parts::{Part, Parts, Place, Reading};
 use crate::views::dataflow::{Optimized, optimize};
@@ -101,13 +102,26 @@ impl Planner<'_> {
         })
     }
 
+    /// Adds the present version of each contained view that has gained columns.
+    fn with_added_columns(&self, mut stored: ViewsRead) -> Result<ViewsRead> {
+        for (name, present) in &self.views.with_horizon {
+            let columns = Vec::from_iter(0..present.width());
+            if HorizonView::find(&stored.with_horizon, name, &columns).is_none() {
+                let mut added = present.clone();
+                added.query = optimize(self.state, added.query, &added.view.definition.options)?;
+                stored.with_horizon.insert(added.versioned_name(name), added);
+            }
+        }
+        Ok(stored)
+    }
+
     /// Optimizes a query over parts, and returns its stored form.
     fn compose(&self, replacement: &Replacement<'_>, rewritten: Rewritten) -> Result<HeirPlan> {
         let Rewritten { query, mut parts, extended } = rewritten;
         let measures = measures_of(replacement.pairing, &extended);
         parts.measures = measures.iter().map(|measure| measure.text.clone()).collect();
         let query = optimize(self.state, query, self.options)?;
-        let views = replacement.former_stored.views.clone();
+        let views = self.with_added_columns(replacement.former_stored.views.clone())?;
         let mut optimized = Optimized { query, views, parts: Some(parts) };
         let plan = self.lower(&optimized)?;
 
@@ -140,7 +154,6 @@ impl Encoder<'_> {
     pub fn parts(&mut self, parts: &Parts) -> Result<()> {
         self.list(&parts.all, |encoder, part| {
             encoder.node(&part.plan)?;
-            encoder.optional(part.shard_key.as_ref(), Self::number)?;
             encoder.optional(part.origin.as_ref(), Self::number)
         })?;
         self.number(&parts.kept)?;
@@ -194,11 +207,7 @@ impl Decoder<'_> {
 
     fn part(&mut self) -> Result<Part> {
         let plan = self.node()?;
-        let shard_key = self.optional(Self::number)?;
-        if shard_key.is_some_and(|key| plan.schema().fields().len() <= key) {
-            return Err(malformed("a part is divided by a column that it lacks"));
-        }
-        Ok(Part { plan, shard_key, origin: self.optional(Self::number)? })
+        Ok(Part { plan, origin: self.optional(Self::number)? })
     }
 
     fn place(&mut self) -> Result<(usize, Place)> {

@@ -3,8 +3,9 @@
 use alluvium_core::ids::ViewId;
 use alluvium_dataflow::feed::Update;
 use alluvium_dataflow::request::{ShardId, ShardRequest, decode_update, encode_update};
+use alluvium_dataflow::round_request::{Delivery, Report};
 use alluvium_dataflow::snapshot_request::{Grant, Page};
-use alluvium_views::dataflow::{Journal, JournalEntry, KeyRange, Links, Progress};
+use alluvium_views::dataflow::{Block, Journal, JournalEntry, KeyRange, Links, Progress};
 use cluster_fuzz::Target;
 
 use crate::stored_plans::{reencoder, with_all_kinds, with_parts};
@@ -17,6 +18,10 @@ fn shard_request() {
     let mut seeds = requests.map(|request| request.encode().to_vec()).to_vec();
     seeds.extend(super::request::snapshot_requests().into_iter().map(|(_, bytes)| bytes));
     seeds.extend([Grant::default().encode().to_vec(), Page::default().encode().to_vec()]);
+    seeds.extend(super::request::round_requests().into_iter().map(|(_, bytes)| bytes));
+    seeds.extend(super::request::round_responses());
+    seeds.push(Block::Entries(vec![(&[1], Some(&[2]))]).encode());
+    seeds.push(Progress { round: Some(Box::default()), ..Progress::default() }.encode());
     seeds.push(Progress::default().encode());
     let links = Links { journal: Some(Journal::new(7)), borrowing: [1].into(), ..Links::default() };
     seeds.push(Progress { links, ..Progress::default() }.encode());
@@ -29,6 +34,15 @@ fn shard_request() {
     Target::new("shard_request", env!("CARGO_MANIFEST_DIR")).run(seeds, |input| {
         if let Ok(request) = ShardRequest::decode(input) {
             assert_eq!(ShardRequest::decode(&request.encode()), Ok(request));
+        }
+        if let Ok(delivery) = Delivery::decode(input) {
+            assert_eq!(delivery.encode(), input);
+        }
+        if let Ok(report) = Report::decode(input) {
+            assert_eq!(Report::decode(&report.encode()), Ok(report));
+        }
+        if let Ok(block) = Block::decode(input) {
+            assert_eq!(Block::decode(&block.encode()), Ok(block));
         }
         if let Ok(grant) = Grant::decode(input) {
             assert_eq!(Grant::decode(&grant.encode()), Ok(grant));

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use alluvium_core::ids::{Offset, PartitionNumber, StreamId, ViewId};
+use alluvium_core::meta::rounds::RoundId;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
 use alluvium_dataflow::request::{
     ShardId, ShardRequest, decode_rows, decode_update, encode_update,
 };
+use alluvium_dataflow::round_request::{Delivery, Pull, Report, RoundRequest};
 use alluvium_dataflow::snapshot_request::{Grant, Need, Omitted, Page, SnapshotRequest, Wanted};
 use alluvium_formats::wire;
 use alluvium_views::dataflow::{KeyRange, Progress};
@@ -93,4 +95,46 @@ fn the_first_version_is_read() {
     }
     let empty = decode_rows(wire::encode_batch(&rows.slice(0, 0)), &rows.schema());
     assert_eq!(empty.unwrap().num_rows(), 0);
+}
+
+/// Returns a request about rounds of each kind, with its wire form.
+pub(super) fn round_requests() -> Vec<(ShardRequest, Vec<u8>)> {
+    let wanted = Wanted { id: ShardId { view: ViewId(3), shard: 1, fingerprint: 77 }, catalog: 5 };
+    let after = RoundId { view: ViewId(3), run: 7, number: 9 };
+    let id = || [word(3), word(7), word(9)].concat();
+    let pull = Pull { after, actions: 4, stage: 2, senders: vec![6] };
+    let requests = [
+        (RoundRequest::Pull(pull), [id(), half(4), vec![2, 0], half(1), half(6)].concat()),
+        (RoundRequest::Read(after), id()),
+        (RoundRequest::Follow(7), word(7)),
+        (RoundRequest::Keep(7), word(7)),
+        (RoundRequest::Export(8), word(8)),
+        (RoundRequest::Turn, Vec::new()),
+        (RoundRequest::Describe, Vec::new()),
+    ];
+    let each = (1..).zip(requests).map(|(kind, (request, rest))| {
+        let parts = [vec![1, 20, kind], word(3), half(1), word(77), word(5), rest];
+        (ShardRequest::Round(wanted, request), parts.concat())
+    });
+    each.collect()
+}
+
+/// Returns the wire forms of a delivery and of a report.
+pub(super) fn round_responses() -> [Vec<u8>; 2] {
+    let traffic = [vec![2, 0], word(3), word(4), word(5), half(1), half(1), vec![8], word(6)];
+    [
+        [half(6), vec![3], half(1), half(1), vec![8]].concat(),
+        [vec![0], word(9), half(1), traffic.concat()].concat(),
+    ]
+}
+
+#[test]
+fn the_messages_for_rounds_keep_their_form() {
+    for (request, bytes) in round_requests() {
+        assert_eq!(request.encode(), bytes);
+        assert_eq!(ShardRequest::decode(&bytes), Ok(request));
+    }
+    let [delivery, report] = round_responses();
+    assert_eq!(Delivery::decode(&delivery).unwrap().encode(), delivery);
+    assert_eq!(Report::decode(&report).unwrap().encode(), report);
 }

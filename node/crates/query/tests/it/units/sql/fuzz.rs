@@ -1,5 +1,6 @@
-//! Fuzz target for the rewrite of `FOR SYSTEM_TIME AS OF`. No input may cause a panic.
+//! Fuzz targets for our own parsers and rewrites of tokens. No input may cause a panic.
 
+use alluvium_sql::parser::literal_rows::{CellValue, scan};
 use alluvium_sql::parser::parameters::Placeholders;
 use alluvium_sql::parser::system_time::{MARKER, mark};
 use alluvium_sql::parser::{parse, tokens};
@@ -54,5 +55,44 @@ fn system_time() {
         let Some(after) = marked(&before) else { return };
         assert!(after.len() <= before.len());
         assert!(after == before || after.contains(&Token::make_word(MARKER, None)));
+    });
+}
+
+#[test]
+fn functions_and_markers() {
+    let seeds = [
+        "CREATE FUNCTION s.f(a int DEFAULT 1, text) RETURNS SETOF t LANGUAGE sql AS $$ SELECT 1 $$",
+        "CREATE OR REPLACE FUNCTION f() RETURNS TABLE (a int) STRICT RETURN 'é'",
+        "DROP FUNCTION IF EXISTS f(int), g CASCADE",
+        "SELECT sum(a) OVER (ROWS 1 PRECEDING EXCLUDE TIES) FROM t ASOF LEFT JOIN u ON a >= b",
+        "WITH s AS (DELETE FROM u) MERGE INTO t USING s ON a WHEN NOT MATCHED THEN DO NOTHING",
+    ];
+    for seed in seeds {
+        parse(seed, Placeholders::NONE).unwrap();
+    }
+    let target =
+        Target::new("functions_and_markers", env!("CARGO_MANIFEST_DIR")).input_bytes_max(256);
+    target.heap(4 << 10, 16 << 20).run(Vec::from(seeds.map(Vec::<u8>::from)), |bytes| {
+        let _ = parse(&String::from_utf8_lossy(bytes), Placeholders::NONE);
+    });
+}
+
+#[test]
+fn literal_rows() {
+    let seed = r"INSERT INTO t (a, b) VALUES (-1.5e3, 'é''s'::text), ($1, E'\\'), (now(), NULL) x";
+    assert_eq!(scan(seed).unwrap().tail, "x");
+    let target = Target::new("literal_rows", env!("CARGO_MANIFEST_DIR")).input_bytes_max(256);
+    target.heap(4 << 10, 16 << 20).run(vec![seed.as_bytes().to_vec()], |bytes| {
+        let sql = String::from_utf8_lossy(bytes);
+        let Some(rows) = scan(&sql) else { return };
+
+        // The tokenizer finds the same strings.
+        let Ok(tokens) = tokens(&sql[rows.head.len()..sql.len() - rows.tail.len()]) else { return };
+        for cell in rows.columns.iter().flatten() {
+            if let CellValue::Text(text) = &cell.value {
+                let kinds = [Token::SingleQuotedString, Token::EscapedStringLiteral];
+                assert!(kinds.iter().any(|kind| tokens.contains(&kind(text.to_string()))));
+            }
+        }
     });
 }

@@ -1,0 +1,23 @@
+//! Maintains and reads the views whose shards exchange rows (ADR 0030).
+//!
+//! 1. `proposal` adds [rounds](alluvium_core::meta::rounds) to the catalog.
+//! 2. `driver` runs the task that takes a copy through them, once `opening` has found it usable
+//!    state. `round` has the actions of one round.
+//! 3. `pull` fetches the blocks of other shards, and `serving` answers all requests.
+//! 4. `whole` computes what needs the state of all shards: other shards, further aggregates and
+//!    erasures. It writes to an `overlay`.
+//! 5. `reads` takes the snapshots of one round, and `following` merges the changes of each.
+
+mod driver;
+mod following;
+mod opening;
+mod overlay;
+mod proposal;
+mod pull;
+mod reads;
+mod round;
+mod serving;
+mod whole;
+
+pub use self::opening::restored_run;
+pub use self::reads::{CopyReport, RoundMark};

@@ -1,0 +1,357 @@
+//! Recognizes the statements that name the rows of a table by their whole primary key.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use alluvium_core::meta::access::{RowCommand, RowsVisible};
+use alluvium_core::meta::split_table_name;
+use alluvium_core::schema::Column;
+use alluvium_core::stream::Stream;
+use alluvium_sql::names::{folded, folded_parts};
+use alluvium_sql::parser::parameters::Parameter;
+use alluvium_views::dataflow::conform;
+use arrow::array::{ArrayRef, RecordBatch, new_null_array};
+use arrow::compute::kernels::numeric;
+use arrow::datatypes::SchemaRef;
+use chrono::Utc;
+use datafusion::sql::sqlparser::ast::{
+    self, Assignment, AssignmentTarget, BinaryOperator, ConflictTarget, Expr, FromTable,
+    OnConflictAction, OnInsert, SelectItem,
+};
+
+use super::syntax::{ColumnNames, Limit, PlainQuery, only_relation};
+use crate::context::Context;
+use crate::context::insert_columns::{Defaulted, is_generated};
+use crate::context::prepared_insert::{Cell, InsertTemplate, is_integer};
+use crate::events::log_schema;
+
+/// The name of the proposed row in `DO UPDATE`.
+const EXCLUDED: &str = "excluded";
+
+/// A statement by primary key.
+#[derive(Debug)]
+pub(crate) struct TableTemplate {
+    pub table: Arc<Stream>,
+    pub action: Action,
+    /// The columns of the select list or of `RETURNING`.
+    pub returned: Option<Vec<usize>>,
+    /// The schema that the planner has given the result.
+    pub schema: SchemaRef,
+}
+
+#[derive(Debug)]
+pub(crate) enum Action {
+    Select(KeyTemplate, Limit),
+    Insert(InsertTemplate, Conflict),
+    Update(KeyTemplate, RowTemplate),
+    /// As for the planner, this is an update without assignments.
+    Delete(KeyTemplate, RowTemplate),
+}
+
+/// What an `INSERT` does if its key has a row. Unless that is to fail, it proposes only one row.
+#[derive(Debug)]
+pub(crate) enum Conflict {
+    Fail,
+    Keep,
+    Update(RowTemplate),
+}
+
+/// The value of each column of the primary key.
+#[derive(Debug)]
+pub(crate) struct KeyTemplate {
+    schema: SchemaRef,
+    cells: Vec<Cell>,
+}
+
+/// The new value of each of the table's own columns.
+#[derive(Debug)]
+pub(crate) struct RowTemplate {
+    schema: SchemaRef,
+    pub defaulted: Defaulted,
+    terms: Vec<Term>,
+    /// The constants and parameters of the terms, each with the column whose type it takes.
+    cells: Vec<(usize, Cell)>,
+}
+
+/// An expression whose operands have the type of its result. A left operand is a column, so the
+/// planner computes in that type or a wider one, and both agree unless this one overflows.
+#[derive(Debug)]
+enum Term {
+    Copy(Operand),
+    Add(Operand, Operand),
+    Subtract(Operand, Operand),
+    /// The table's rules compute the value.
+    Generated,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operand {
+    Existing(usize),
+    Proposed(usize),
+    /// An index in [`RowTemplate::cells`].
+    Cell(usize),
+}
+
+impl KeyTemplate {
+    /// Returns the key in the types of the log, unless a value is null or unusual.
+    pub fn bind(&self, table: &Stream, parameters: &[Parameter]) -> Option<RecordBatch> {
+        RecordBatch::try_new(Arc::clone(&self.schema), self.values(table, parameters)?).ok()
+    }
+
+    /// Returns the columns of [`KeyTemplate::bind`].
+    pub fn values(&self, table: &Stream, parameters: &[Parameter]) -> Option<Vec<ArrayRef>> {
+        let columns = table.definition.schema.columns();
+        let cells = self.cells.iter().zip(&table.definition.partition_by);
+        cells.map(|(cell, key)| cell.bind_key(&columns[*key].column_type, parameters)).collect()
+    }
+}
+
+impl RowTemplate {
+    /// Returns the values of the cells, unless one is unusual.
+    pub fn bind(&self, table: &Stream, parameters: &[Parameter]) -> Option<Vec<ArrayRef>> {
+        let now = Utc::now().timestamp_micros();
+        let columns = table.definition.schema.columns();
+        let values = self.cells.iter().map(|(column, cell)| {
+            cell.bind(&columns[*column].column_type, parameters, now)?.to_array().ok()
+        });
+        values.collect()
+    }
+
+    /// Computes the new row, given the values of the cells. Returns `None` after an overflow.
+    pub fn evaluate(
+        &self,
+        cells: &[ArrayRef],
+        existing: &RecordBatch,
+        proposed: &[ArrayRef],
+    ) -> Option<RecordBatch> {
+        let value = |operand: &Operand| match *operand {
+            Operand::Existing(column) => existing.column(column),
+            Operand::Proposed(column) => &proposed[column],
+            Operand::Cell(index) => &cells[index],
+        };
+        let values = self.terms.iter().zip(self.schema.fields()).map(|(term, field)| match term {
+            Term::Copy(source) => Some(Arc::clone(value(source))),
+            Term::Add(left, right) => numeric::add(value(left), value(right)).ok(),
+            Term::Subtract(left, right) => numeric::sub(value(left), value(right)).ok(),
+            Term::Generated => Some(new_null_array(field.data_type(), 1)),
+        });
+        conform(&self.schema, values.collect::<Option<_>>()?, 1).ok()
+    }
+}
+
+impl TableTemplate {
+    pub(super) fn of_query(
+        context: &Context,
+        query: &PlainQuery<'_>,
+        parameters: &[Parameter],
+        schema: &SchemaRef,
+    ) -> Option<Self> {
+        let scope = Scope::new(context, &query.relation, parameters)?;
+
+        // One row needs no sorting, but a key that is not a column could fail.
+        query.sort_keys(&scope.names)?;
+        let action = Action::Select(scope.key(query.condition)?, Limit::of(query, parameters)?);
+        scope.finish(action, Some(query.items), schema)
+    }
+
+    pub(super) fn of_insert(
+        context: &Context,
+        insert: &ast::Insert,
+        rows: InsertTemplate,
+        parameters: &[Parameter],
+        schema: &SchemaRef,
+    ) -> Option<Self> {
+        let name = &rows.stream.definition.name;
+        let mut scope =
+            Scope::new(context, name, parameters).filter(|scope| scope.table == rows.stream)?;
+        let alias = insert.table_alias.as_ref().map(|named| folded(&named.alias));
+        scope.conflict_alias = Some(alias.unwrap_or_else(|| split_table_name(name).1.to_owned()));
+        let conflict = scope.conflict(insert.on.as_ref(), &rows)?;
+        scope.finish(Action::Insert(rows, conflict), insert.returning.as_deref(), schema)
+    }
+
+    pub(super) fn of_change(
+        context: &Context,
+        change: &ast::Statement,
+        parameters: &[Parameter],
+        schema: &SchemaRef,
+    ) -> Option<Self> {
+        match change {
+            ast::Statement::Update(update) if update.from.is_none() => {
+                let table = only_relation(std::slice::from_ref(&update.table))?;
+                let scope = Scope::new(context, &table, parameters)?;
+                let key = scope.key(update.selection.as_ref())?;
+                let action = Action::Update(key, scope.row(&update.assignments)?);
+                scope.finish(action, update.returning.as_deref(), schema)
+            }
+            ast::Statement::Delete(delete) if delete.using.is_none() => {
+                let FromTable::WithFromKeyword(from) = &delete.from else { return None };
+                let scope = Scope::new(context, &only_relation(from)?, parameters)?;
+                let key = scope.key(delete.selection.as_ref())?;
+                let action = Action::Delete(key, scope.row(&[])?);
+                scope.finish(action, delete.returning.as_deref(), schema)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The table and the parameters to which expressions refer.
+struct Scope<'a> {
+    context: &'a Context,
+    table: Arc<Stream>,
+    names: ColumnNames,
+    parameters: &'a [Parameter],
+    /// The name of the existing row, if assignments are those of `DO UPDATE`.
+    conflict_alias: Option<String>,
+}
+
+impl<'a> Scope<'a> {
+    /// Returns `None` unless the name is that of a table whose policies do not restrict the caller.
+    fn new(context: &'a Context, name: &str, parameters: &'a [Parameter]) -> Option<Self> {
+        let table = context.host.catalog().get(name).cloned()?;
+        let rights = context.rights();
+        let is_unrestricted = RowCommand::ALL.into_iter().all(|command| {
+            rights.existing_rows(name, command) == RowsVisible::All
+                && rights.new_rows(name, command) == RowsVisible::All
+        });
+        let schema = &table.definition.schema;
+        let names =
+            ColumnNames(schema.own_columns().iter().map(|column| column.name.clone()).collect());
+        (schema.is_table() && is_unrestricted).then_some(Scope {
+            context,
+            table,
+            names,
+            parameters,
+            conflict_alias: None,
+        })
+    }
+
+    fn columns(&self) -> &[Column] {
+        self.table.definition.schema.own_columns()
+    }
+
+    fn cell(&self, expr: &Expr, column: usize) -> Option<Cell> {
+        let column_type = &self.columns()[column].column_type;
+        Cell::of(expr, column_type, self.parameters, &self.context.settings.time_zone)
+    }
+
+    /// Reads a conjunction with exactly one `column = value` for each column of the key.
+    fn key(&self, condition: Option<&Expr>) -> Option<KeyTemplate> {
+        let equalities = self.names.equalities(condition)?;
+        let key = &self.table.definition.partition_by;
+        let cells = key.iter().map(|column| {
+            let (_, value) = equalities.iter().find(|(compared, _)| compared == column)?;
+            self.cell(value, *column)
+        });
+        let cells = cells.collect::<Option<_>>()?;
+        let schema = Arc::new(log_schema(&self.table).project(key).ok()?);
+        (equalities.len() == key.len()).then_some(KeyTemplate { schema, cells })
+    }
+
+    /// Reads an `ON CONFLICT` that concerns only the primary key.
+    fn conflict(&self, clause: Option<&OnInsert>, rows: &InsertTemplate) -> Option<Conflict> {
+        let Some(clause) = clause else { return Some(Conflict::Fail) };
+        let OnInsert::OnConflict(clause) = clause else { return None };
+        let definition = &self.table.definition;
+        let is_primary = if let Some(ConflictTarget::Columns(names)) = &clause.conflict_target {
+            let named =
+                BTreeSet::from_iter(names.iter().map(|name| self.names.position(&folded(name))));
+            named == BTreeSet::from_iter(definition.partition_by.iter().copied().map(Some))
+        } else {
+            definition.schema.uniques().next().is_none()
+        };
+        if !is_primary || !rows.has_one_row() {
+            return None;
+        }
+        match &clause.action {
+            OnConflictAction::DoNothing => Some(Conflict::Keep),
+            // After an overflow, the planner would draw from a sequence a second time.
+            OnConflictAction::DoUpdate(update) if update.selection.is_none() && !rows.draws() => {
+                self.row(&update.assignments).map(Conflict::Update)
+            }
+            OnConflictAction::DoUpdate(_) => None,
+        }
+    }
+
+    fn row(&self, assignments: &[Assignment]) -> Option<RowTemplate> {
+        let unassigned = self.columns().iter().enumerate().map(|(index, column)| {
+            if is_generated(column) {
+                Term::Generated
+            } else {
+                Term::Copy(Operand::Existing(index))
+            }
+        });
+        let mut terms = Vec::from_iter(unassigned);
+        let mut cells = Vec::new();
+        for Assignment { target, value } in assignments {
+            let AssignmentTarget::ColumnName(name) = target else { return None };
+            let column = self.names.position(&folded_parts(name).join("."))?;
+            if !self.columns()[column].options.is_key {
+                terms[column] = self.term(value, column, &mut cells)?;
+            } else if self.source(value, column) != Some(Operand::Proposed(column)) {
+                return None;
+            }
+        }
+        let own = Vec::from_iter(0..terms.len());
+        let schema = Arc::new(log_schema(&self.table).project(&own).ok()?);
+        Some(RowTemplate { schema, defaulted: Defaulted::generated(self.columns()), terms, cells })
+    }
+
+    fn term(&self, expr: &Expr, target: usize, cells: &mut Vec<(usize, Cell)>) -> Option<Term> {
+        let has_arithmetic = is_integer(&self.columns()[target].column_type);
+        match expr {
+            Expr::Nested(inner) => self.term(inner, target, cells),
+            Expr::BinaryOp { left, op: BinaryOperator::Plus, right } if has_arithmetic => {
+                Some(Term::Add(self.source(left, target)?, self.operand(right, target, cells)?))
+            }
+            Expr::BinaryOp { left, op: BinaryOperator::Minus, right } if has_arithmetic => Some(
+                Term::Subtract(self.source(left, target)?, self.operand(right, target, cells)?),
+            ),
+            _ => self.operand(expr, target, cells).map(Term::Copy),
+        }
+    }
+
+    fn operand(
+        &self,
+        expr: &Expr,
+        target: usize,
+        cells: &mut Vec<(usize, Cell)>,
+    ) -> Option<Operand> {
+        self.source(expr, target).or_else(|| {
+            cells.push((target, self.cell(expr, target)?));
+            Some(Operand::Cell(cells.len() - 1))
+        })
+    }
+
+    /// Reads a column that has the type of the column `target`.
+    fn source(&self, expr: &Expr, target: usize) -> Option<Operand> {
+        let column = self.names.column(expr)?;
+        if self.columns()[column].column_type != self.columns()[target].column_type {
+            return None;
+        }
+        let Some(alias) = &self.conflict_alias else { return Some(Operand::Existing(column)) };
+
+        // The planner checks `DO UPDATE` only at a conflict, so the name may yet be wrong.
+        let Expr::CompoundIdentifier(path) = expr else { return None };
+        let [qualifier, _] = path.as_slice() else { return None };
+        let qualifier = folded(qualifier);
+        if qualifier == EXCLUDED {
+            (alias != EXCLUDED).then_some(Operand::Proposed(column))
+        } else {
+            (qualifier == *alias).then_some(Operand::Existing(column))
+        }
+    }
+
+    /// Completes a template that returns `items`, which must be plain columns.
+    fn finish(
+        self,
+        action: Action,
+        items: Option<&[SelectItem]>,
+        schema: &SchemaRef,
+    ) -> Option<TableTemplate> {
+        let columns = self.names.selected(items.unwrap_or_default())?;
+        let returned = items.is_some().then_some(columns);
+        Some(TableTemplate { table: self.table, action, returned, schema: Arc::clone(schema) })
+    }
+}

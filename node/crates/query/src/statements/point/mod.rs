@@ -1,0 +1,121 @@
+//! Runs statements from their [point plans](PointPlan).
+//!
+//! Invariant: a point plan has the result and the effect that planning would. In any doubtful case
+//! it returns `None` before it writes, and leaves the statement to the planner.
+
+mod table;
+
+use std::sync::Arc;
+
+use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::tag::CommandTag;
+
+use self::table::Bound;
+use crate::context::plan_cache::{CacheableQuery, CatalogVersion};
+use crate::context::point::table::Action;
+use crate::context::point::{Execution, PointPlan, PreparedPlan};
+use crate::context::{Context, QueryResult, literals};
+use crate::host::Freshness;
+
+/// A statement that may have a point plan, with its values as parameters.
+pub(crate) struct Candidate<'a> {
+    query: &'a CacheableQuery,
+    prepared: Option<&'a PreparedPlan>,
+    /// The version before the statement ran.
+    version: CatalogVersion,
+}
+
+impl<'a> Candidate<'a> {
+    pub fn of(
+        context: &Context,
+        query: &'a CacheableQuery,
+        prepared: Option<&'a PreparedPlan>,
+    ) -> Option<Candidate<'a>> {
+        Some(Candidate {
+            query: query.parameterized()?,
+            prepared,
+            version: context.catalog_version(),
+        })
+    }
+
+    /// Runs the statement from its point plan. Returns `None` if it must be planned.
+    pub async fn run(
+        &self,
+        context: &Context,
+        freshness: &Freshness,
+    ) -> Result<Option<QueryResult>, SqlError> {
+        let Some(plan) = self.plan(context) else { return Ok(None) };
+        let parameters = self.query.parameters();
+        let result = match plan.as_ref() {
+            PointPlan::Table(template) => {
+                Bound::new(template, parameters).run(context, freshness).await?
+            }
+            PointPlan::Append(template) => Box::pin(template.append(context, parameters)).await?,
+            PointPlan::Range(template) if matches!(freshness, Freshness::Linearizable) => {
+                Box::pin(template.run(context, parameters, &self.version)).await?
+            }
+            PointPlan::Range(_) | PointPlan::General => None,
+        };
+        Ok(result.inspect(|_| context.host.count_point_statement()))
+    }
+
+    /// Returns the session's plan, or else the one in the shared cache.
+    fn plan(&self, context: &Context) -> Option<Arc<PointPlan>> {
+        let key = self.query.key_of_types();
+        let Some(prepared) = self.prepared else { return context.points.get(key, &self.version) };
+        let execution = Execution {
+            sql: self.query.sql(),
+            parameters: self.query.parameters(),
+            caller: &context.caller,
+            settings: &context.settings,
+        };
+        if let Some((version, plan)) = prepared.get(execution)
+            && version.is_same(&self.version)
+        {
+            return Some(plan);
+        }
+        let plan = context.points.get(key, &self.version)?;
+        prepared.set(key, &self.version, &plan);
+        Some(plan)
+    }
+
+    /// Caches the point plan of a statement that the planner has just run, or that it has none.
+    pub fn prepare(self, context: &Context, result: &QueryResult) {
+        let is_eligible =
+            result.tag == CommandTag::Select || literals::starts_write(self.query.sql());
+        if !is_eligible
+            || !self.version.is_same(&context.catalog_version())
+            || self.plan(context).is_some()
+        {
+            return;
+        }
+        let key = self.query.key_of_types();
+        let plan = Arc::new(
+            PointPlan::of(context, self.query, &result.schema).unwrap_or(PointPlan::General),
+        );
+        if let Some(prepared) = self.prepared {
+            prepared.set(key, &self.version, &plan);
+        }
+        context.points.insert(key.clone(), self.version, plan);
+    }
+}
+
+/// Runs a prepared `SELECT` by primary key outside a transaction, if that needs no wait. The caller
+/// and the settings of `context` play no part.
+pub(crate) fn try_read(
+    context: &Context,
+    prepared: &PreparedPlan,
+    execution: Execution<'_>,
+) -> Option<QueryResult> {
+    let (version, plan) = prepared.get(execution)?;
+    let PointPlan::Table(template) = plan.as_ref() else { return None };
+    let Action::Select(key, limit) = &template.action else { return None };
+    limit.bind(execution.parameters)?;
+    if !version.is_same(&context.catalog_version_for(execution.caller)) {
+        return None;
+    }
+    let mut result = Bound::new(template, execution.parameters).try_select(context, key)?;
+    result.notices = context.host.source_notices(&[&template.table.definition.name]);
+    context.host.count_point_statement();
+    Some(result)
+}
