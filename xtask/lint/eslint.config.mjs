@@ -1,11 +1,13 @@
-// Configuration of ESLint, which `cargo xtask lint` runs. The console's scripts are ES modules that
-// run in a browser. The test clients are CommonJS modules that run in Node.js.
+// Configuration of ESLint, which `cargo xtask lint` runs. The scripts of the console and of the
+// examples run in a browser. The test clients end in .cjs or .mjs, and run in Node.js.
 
 import js from "@eslint/js";
 import globals from "globals";
+import typescript from "typescript-eslint";
 
 export default [
   js.configs.recommended,
   { languageOptions: { globals: globals.browser } },
-  { files: ["**/*.cjs"], languageOptions: { globals: globals.node } },
+  { files: ["**/*.cjs", "**/*.mjs"], languageOptions: { globals: globals.node } },
+  ...typescript.configs.strict.map((config) => ({ ...config, files: ["**/*.ts"] })),
 ];

@@ -1,4 +1,5 @@
-//! `cargo xtask lint`: runs ruff and mypy on Python files, and ESLint on JavaScript files.
+//! `cargo xtask lint`: runs ruff and mypy on Python files, ESLint on JavaScript and TypeScript
+//! files, and the TypeScript compiler.
 //!
 //! Every such file is checked unless `xtask/lint/exempt.txt` lists it, except that mypy skips
 //! tests. The linters are installed into the user's cache at the versions pinned in `xtask/lint/`.
@@ -12,7 +13,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::scratch::Scratch;
-use crate::{npm, process, python, repository};
+use crate::{npm, process, python, repository, typescript};
 
 /// The directory with the version pins and ESLint's configuration.
 const CONFIG_DIR: &str = "xtask/lint";
@@ -57,7 +58,7 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
     }
     failed.dedup();
     ensure!(failed.is_empty(), "linting failed: {}", failed.join(", "));
-    Ok(())
+    typescript::check(root)
 }
 
 /// Removes the exempt files from `files`. Fails on an entry that is not one of them.
@@ -91,7 +92,11 @@ impl Linter {
         match self {
             Linter::Ruff => path.ends_with(".py"),
             Linter::Mypy => path.ends_with(".py") && !is_test(path),
-            Linter::Eslint => [".js", ".mjs", ".cjs"].iter().any(|suffix| path.ends_with(suffix)),
+            Linter::Eslint => {
+                let is_source = !path.contains("/dist/") && !path.contains("/vendor/");
+                is_source
+                    && [".js", ".mjs", ".cjs", ".ts"].iter().any(|suffix| path.ends_with(suffix))
+            }
         }
     }
 
@@ -170,6 +175,8 @@ mod tests {
             ("deploy/test/a.py", [true, false, false]),
             ("cluster-tests/e2e/clients/a.py", [true, false, false]),
             ("console/a.js", [false, false, true]),
+            ("package/src/a.ts", [false, false, true]),
+            ("package/dist/a.js", [false, false, false]),
             ("console/a.json", [false, false, false]),
         ] {
             let covered = [Linter::Ruff, Linter::Mypy, Linter::Eslint].map(|it| it.covers(path));

@@ -25,6 +25,7 @@ mod setup;
 mod test;
 mod tidy;
 mod tools;
+mod typescript;
 
 use std::process::ExitCode;
 
@@ -45,7 +46,8 @@ Usage: cargo xtask COMMAND
   setup [--light | --full | --only STEP | --demo NAME]
                                   Install what the tests or a demo need, and build nothing
   tidy [--fix [DIR]]              Check the repository's own rules; --fix wraps long comments
-  lint                            Run ruff, mypy and ESLint on Python and JavaScript files
+  lint                            Run ruff, mypy, ESLint and the TypeScript compiler
+  typescript                      Compile the TypeScript package
   features [--check]              Regenerate the feature pins after a change of dependencies
   release [DIR]                   Build the Debian package, an archive, the image and checksums
   sbom                            Print a software bill of materials in CycloneDX format
@@ -66,13 +68,14 @@ Usage: cargo xtask COMMAND
 ";
 
 /// The names of all commands. Tidy rejects a document that mentions any other.
-const COMMANDS: [&str; 14] = [
+const COMMANDS: [&str; 15] = [
     "demo",
     "test",
     "quick",
     "setup",
     "tidy",
     "lint",
+    "typescript",
     "features",
     "release",
     "sbom",
@@ -107,6 +110,7 @@ fn dispatch(args: &[String]) -> Result<()> {
     };
     match command.as_str() {
         "demo" => demo::run(&root, rest),
+        "typescript" => typescript::run(&root, rest),
         "test" => test::run(&root, rest),
         "setup" => match rest {
             [flag, name] if flag == "--demo" => demo::install(&root, name),

@@ -12,15 +12,30 @@ use crate::{process, repository};
 /// packages that the repository's file `requirements` lists.
 pub fn environment(root: &Path, name: &str, requirements: &str) -> Result<PathBuf> {
     let dir = repository::cache_dir()?.join(name);
+    install_once(root, &dir, requirements, &[])?;
+    Ok(dir.join("bin"))
+}
+
+/// Unpacks the wheels that `requirements` pins by their hashes into `name/files` in the cache,
+/// without their dependencies.
+pub fn unpack(root: &Path, name: &str, requirements: &str) -> Result<()> {
+    let dir = repository::cache_dir()?.join(name);
+    let target = format!("--target={}", dir.join("files").display());
+    let options = ["--require-hashes", "--only-binary=:all:", "--no-deps", "--upgrade", &target];
+    install_once(root, &dir, requirements, &options)
+}
+
+fn install_once(root: &Path, dir: &Path, requirements: &str, options: &[&str]) -> Result<()> {
     let wanted = repository::read(root, requirements)?;
     // This copy is written last, so an interrupted installation is repeated.
     let installed = dir.join("installed.txt");
     if fs::read_to_string(&installed).ok().as_ref() != Some(&wanted) {
         println!("Installing {requirements} into {}", dir.display());
-        install(&dir, &["--requirement", &root.join(requirements).to_string_lossy()])?;
+        let file = format!("--requirement={}", root.join(requirements).display());
+        install(dir, &[options, &[file.as_str()]].concat())?;
         fs::write(&installed, wanted).with_context(|| format!("write {}", installed.display()))?;
     }
-    Ok(dir.join("bin"))
+    Ok(())
 }
 
 /// Creates an environment in `dir` if there is none, and runs `pip install` in it with `args`.

@@ -15,6 +15,9 @@ use crate::{cargo, metadata, repository};
 /// The package that builds the binary.
 const BINARY: &str = "alluvium";
 
+/// The chart library that the binary embeds for the pages of `alluvium demo`.
+const UPLOT: &str = "examples/web/vendor/uPlot.iife.min.js";
+
 /// Prints the document.
 pub fn run(root: &Path) -> Result<()> {
     println!("{}", generate(root)?);
@@ -26,7 +29,9 @@ pub fn generate(root: &Path) -> Result<String> {
     let lock = repository::read(root, "Cargo.lock")?;
     let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     let metadata = cargo::metadata(root, &["--locked", "--filter-platform", &platform])?;
-    let document = document(&metadata, &checksums(&lock)?)?;
+    let mut document = document(&metadata, &checksums(&lock)?)?;
+    let components = document["components"].as_array_mut().context("list the components")?;
+    components.push(uplot(&repository::read(root, UPLOT)?)?);
     serde_json::to_string_pretty(&document).context("write the document")
 }
 
@@ -99,6 +104,22 @@ fn component(package: &Value, checksums: &BTreeMap<(String, String), String>) ->
     component
 }
 
+/// Describes uPlot, whose script has its version in the first line.
+fn uplot(script: &str) -> Result<Value> {
+    let banner = script.lines().next().unwrap_or_default();
+    let version = banner.split_once("(v").and_then(|(_, rest)| rest.split_once(')'));
+    let (version, _) = version.with_context(|| format!("{UPLOT} names no version"))?;
+    let purl = format!("pkg:npm/uplot@{version}");
+    Ok(json!({
+        "type": "library",
+        "bom-ref": purl,
+        "name": "uplot",
+        "version": version,
+        "purl": purl,
+        "licenses": [{ "expression": "MIT" }],
+    }))
+}
+
 /// Returns the checksums in a lock file, by package name and version.
 fn checksums(lock: &str) -> Result<BTreeMap<(String, String), String>> {
     let lock: toml::Table = lock.parse().context("parse Cargo.lock")?;
@@ -117,6 +138,13 @@ mod tests {
     fn needs(name: &str, kind: Option<&str>) -> Value {
         let kinds = json!([{ "kind": kind }]);
         json!({ "pkg": name, "dep_kinds": kinds })
+    }
+
+    #[test]
+    fn uplot_has_the_version_of_its_banner() {
+        let component = uplot("/*! uPlot (v1.2.3) */\nf(v)").expect("a component");
+        assert_eq!(component["purl"], "pkg:npm/uplot@1.2.3");
+        assert!(uplot("/*! uPlot */\nf(v)").is_err());
     }
 
     #[test]

@@ -106,6 +106,10 @@ mod tests {
         let mut count = 0;
         for folder in folders.flatten().filter(|entry| entry.path().is_dir()) {
             let name = folder.file_name().to_string_lossy().into_owned();
+            // This directory has the files that the pages share.
+            if name == "web" {
+                continue;
+            }
             if super::super::application::exists(&root, &name) {
                 for file in ["README.md", "generate.py", "page.png", "schema.sql"] {
                     assert!(folder.path().join(file).is_file(), "{name}: {file}");

@@ -100,7 +100,19 @@ fn install_clients(root: &Path) {
     // dbt needs an older protobuf than the other clients.
     let requirements = format!("{E2E_DIR}/clients/dbt-requirements.txt");
     optional("dbt", python::environment(root, "dbt-venv", &requirements));
-    for (name, source) in [("clients-node", "clients/node"), ("azurite", "federation/azurite")] {
+    // DuckDB's extension for PostgreSQL needs an older DuckDB.
+    let requirements = format!("{E2E_DIR}/frameworks/requirements.txt");
+    optional("the Python frameworks", python::environment(root, "frameworks-venv", &requirements));
+    // Quix Streams needs an older confluent-kafka.
+    let requirements = format!("{E2E_DIR}/event_bus/quix-requirements.txt");
+    optional("Quix Streams", python::environment(root, "quix-venv", &requirements));
+    let requirements = format!("{E2E_DIR}/event_bus/java-requirements.txt");
+    optional("Kafka's Java client", python::unpack(root, "kafka-java", &requirements));
+    for (name, source) in [
+        ("clients-node", "clients/node"),
+        ("frameworks-node", "frameworks/node"),
+        ("azurite", "federation/azurite"),
+    ] {
         optional(name, npm::environment(root, name, &format!("{E2E_DIR}/{source}")));
     }
     optional("SeaweedFS", tools::ensure_seaweedfs(root));
