@@ -33,9 +33,11 @@ mod report;
 mod restarts;
 mod results;
 mod runaway;
+mod selective;
 mod single_event;
 mod start;
 mod tpch;
+mod usage;
 mod view_queries;
 mod view_workload;
 mod views;
@@ -58,6 +60,8 @@ enum Benchmark {
     Bulk(bulk::BulkOptions),
     /// Prepared inserts and lookups with pgbench, beside PostgreSQL.
     Prepared(prepared::PreparedOptions),
+    /// A few events of one user among five million, beside DuckDB.
+    Selective,
     /// Single-event appends from many concurrent callers.
     Single(single_event::SingleOptions),
     /// Ack latency at half load, open loop.
@@ -118,6 +122,7 @@ async fn run(benchmark: Benchmark) -> anyhow::Result<()> {
         Benchmark::Lookups(options) => lookups::run(&options).await,
         Benchmark::Start(options) => start::run(&options).await,
         Benchmark::Views(options) => views::run(&options).await,
+        Benchmark::Selective => selective::run().await,
         Benchmark::Dataflows(options) => dataflows::run(&options).await,
         Benchmark::Cluster(options) => cluster::run(&options).await,
         Benchmark::Idle(options) => start::idle(&options).await,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use cluster_e2e::events::{BLOCK_ROWS, Events};
 use cluster_e2e::{measure, paths};
 use serde_json::Value;
@@ -191,5 +191,26 @@ pub async fn run(command: &mut Command) -> Result<()> {
     if !output.status.success() {
         bail!("{command:?} failed: {}", String::from_utf8_lossy(&output.stderr));
     }
+    Ok(())
+}
+
+/// Runs a benchmark that is written in Python and starts its own nodes. `packages` are the modules
+/// that only it needs, each with the package that has it.
+pub async fn run_script(name: &str, packages: &[(&str, &str)], args: &[String]) -> Result<()> {
+    let common = [
+        ("duckdb", "duckdb"),
+        ("pyarrow", "pyarrow"),
+        ("adbc_driver_flightsql", "adbc-driver-flightsql"),
+        ("psycopg", "psycopg[binary]"),
+    ];
+    let mut python = Default::default();
+    for (module, package) in common.iter().chain(packages) {
+        python = ensure_module(module, package).await?;
+    }
+    let mut command = Command::new(python);
+    command.env("PYTHONPATH", paths::package_dir());
+    command.arg(path_of(name)).arg(cluster_e2e::node::binary()?);
+    let status = command.args(args).kill_on_drop(true).status().await?;
+    ensure!(status.success(), "the benchmark failed: {status}");
     Ok(())
 }

@@ -1,16 +1,24 @@
 //! One-row prepared statements through pgbench, on a node and on PostgreSQL in turn.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use cluster_e2e::measure::median;
 use cluster_e2e::node::{Node, NodeOptions};
 
 use crate::postgres::{self, Server};
 use crate::report::Table;
+use crate::usage::Usage;
 
 const GROUPS: u64 = 100_000;
 
 const COLUMNS: &str = "(at TIMESTAMPTZ, id BIGINT, kind TEXT, amount BIGINT)";
-const INSERT: &str = "INSERT INTO clicks VALUES (now(), :id, 'click', :id);";
+const ACCOUNTS: &str =
+    "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT NOT NULL, name TEXT)";
+const STATEMENTS: [(&str, &str); 4] = [
+    ("one-row `INSERT`", "INSERT INTO clicks VALUES (now(), :id, 'click', :id);"),
+    ("one row of a view", postgres::READ),
+    ("`SELECT` by key", "SELECT id, balance, name FROM accounts WHERE id = :id;"),
+    ("`UPDATE` by key", "UPDATE accounts SET balance = balance + 1 WHERE id = :id;"),
+];
 
 /// Options of `bench prepared`.
 #[derive(clap::Args)]
@@ -23,11 +31,23 @@ pub struct PreparedOptions {
     reps: usize,
 }
 
+/// The statements per second of one run, and the cost of each.
+struct Run {
+    rate: f64,
+    usage: Usage,
+}
+
 /// Runs `bench prepared`.
 pub async fn run(options: &PreparedOptions) -> Result<()> {
     let (node, server) =
         (Node::start(NodeOptions::default()).await?, Server::with_groups(GROUPS).await?);
-    server.execute(&format!("CREATE TABLE clicks {COLUMNS}")).await?;
+    let fill = format!(
+        "INSERT INTO accounts SELECT i, 0, 'account ' || i FROM generate_series(0, {}) AS g (i)",
+        GROUPS - 1
+    );
+    for sql in [&format!("CREATE TABLE clicks {COLUMNS}"), ACCOUNTS, &fill, "VACUUM ANALYZE"] {
+        server.execute(sql).await?;
+    }
     let client = node.client().await?;
     for sql in [
         &format!("CREATE STREAM clicks {COLUMNS}"),
@@ -36,26 +56,61 @@ pub async fn run(options: &PreparedOptions) -> Result<()> {
         "CREATE MATERIALIZED VIEW by_id AS SELECT id, count(*) AS events, sum(n) AS total, \
          max(n) AS most FROM counted GROUP BY id",
         "SELECT count(*) FROM by_id",
+        ACCOUNTS,
+        &fill,
+        "SELECT count(*) FROM accounts",
     ] {
         client.query(sql).await?;
     }
-    let head = ["statement", "clients", "Alluvium, k/s", "PostgreSQL, k/s", "ratio"];
+    let head = [
+        "statement",
+        "clients",
+        "Alluvium, k/s",
+        "PostgreSQL, k/s",
+        "ratio",
+        "CPU, µs",
+        "context switches",
+        "bytes written",
+    ];
     let mut table = Table::new(format!("Prepared statements, medians of {}", options.reps), &head);
-    let addresses = [node.addresses()?.pg.clone(), server.address()];
-    for (name, sql) in [("one-row `INSERT`", INSERT), ("one row of a view", postgres::READ)] {
+    let servers = [(node.addresses()?.pg.clone(), node.pid()?), (server.address(), server.pid()?)];
+    for (name, sql) in STATEMENTS {
         for clients in [32, 1] {
-            let mut rates = [Vec::new(), Vec::new()];
+            let mut runs = [Vec::new(), Vec::new()];
             for _ in 0..options.reps {
-                for (address, rates) in addresses.iter().zip(&mut rates) {
-                    let run = postgres::pgbench(address, (sql, GROUPS), clients, options.seconds);
-                    rates.push(run.await?.1 / 1e3);
+                for ((address, pid), runs) in servers.iter().zip(&mut runs) {
+                    let before = Usage::of(*pid);
+                    let (latencies, rate) =
+                        postgres::pgbench(address, (sql, GROUPS), clients, options.seconds).await?;
+                    ensure!(latencies.count() != 0, "no statement has completed");
+                    runs.push(Run {
+                        rate,
+                        usage: Usage::of(*pid).per_operation(before, latencies.count()),
+                    });
                 }
             }
-            let [ours, theirs] = rates.map(|rates| median(&rates));
-            let figures = [ours, theirs, ours / theirs].map(|figure| format!("{figure:.2}"));
-            table.row([name.to_owned(), clients.to_string()].into_iter().chain(figures).collect());
+            table.row(
+                [name.to_owned(), clients.to_string()].into_iter().chain(cells(&runs)).collect(),
+            );
         }
     }
     table.print();
     Ok(())
+}
+
+/// Formats the medians of Alluvium's and PostgreSQL's runs. A cell with a cost has both.
+fn cells(runs: &[Vec<Run>; 2]) -> [String; 6] {
+    let medians = |figure: fn(&Run) -> f64| {
+        runs.each_ref().map(|runs| median(&Vec::from_iter(runs.iter().map(figure))))
+    };
+    let both = |[ours, theirs]: [f64; 2]| format!("{ours:.1} / {theirs:.1}");
+    let [ours, theirs] = medians(|run| run.rate / 1e3);
+    [
+        format!("{ours:.2}"),
+        format!("{theirs:.2}"),
+        format!("{:.2}", ours / theirs),
+        both(medians(|run| run.usage.cpu_seconds * 1e6)),
+        both(medians(|run| run.usage.context_switches)),
+        both(medians(|run| run.usage.written_bytes)),
+    ]
 }
