@@ -26,7 +26,7 @@ class Broker(Node):
 
 
 class Registry(http.server.ThreadingHTTPServer):
-    """A schema registry that has the requests which a reader makes."""
+    """A schema registry that has the requests which a reader and a writer make."""
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self):
@@ -36,6 +36,12 @@ class Registry(http.server.ThreadingHTTPServer):
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
             self.wfile.write(body.encode())
+
+        def do_POST(self):
+            schema = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["schema"]
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(b'{"id": %d}' % int.from_bytes(self.server.register("AVRO", schema)))
 
         def log_message(self, *_):
             pass

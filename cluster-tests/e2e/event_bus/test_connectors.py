@@ -21,6 +21,8 @@ ALLOW = "--connect-allow=127.0.0.1"
 class Connectors:
     """The tests for either kind of broker."""
 
+    killed_sink = "(delivery 'exactly_once')"
+
     @classmethod
     def setUpClass(cls):
         cls.servers, cls.registry = cls.brokers(), cls.enterClassContext(Registry())
@@ -119,7 +121,7 @@ class Connectors:
             CREATE MATERIALIZED VIEW sums AS
                 SELECT n % 5 AS k, count(*) AS c FROM numbers GROUP BY 1;
             CREATE SOURCE numbers FROM SERVER bus TOPIC 'numbers' INTO numbers;
-            CREATE SINK sums FROM sums INTO SERVER bus TOPIC 'sums'""")
+            CREATE SINK sums FROM sums INTO SERVER bus TOPIC 'sums' {self.killed_sink}""")
         producer = Producer(
             {**QUIET, "bootstrap.servers": self.servers, "enable.idempotence": True}
         )
@@ -143,9 +145,17 @@ class Connectors:
         self.becomes(nodes[0], query, [(last, last, last)])
         sums = nodes[0].sql("TABLE sums ORDER BY k")
         until(lambda: self.assertEqual(self.compacted("sums"), sums))
+        if "exactly_once" in self.killed_sink:
+            rows = [json.loads(record.value()) for record in consume(self.servers, "sums")]
+            for key in range(5):
+                counts = [row["c"] for row in rows if row["k"] == key]
+                self.assertEqual(counts, sorted(set(counts)))
 
 
 class Mock(Connectors, Case):
+    # The mock cluster neither fences a killed producer nor aborts its transaction.
+    killed_sink = "(delivery 'at_least_once')"
+
     @classmethod
     def brokers(cls):
         cls.mock = Producer({**QUIET, "test.mock.num.brokers": 3})

@@ -11,7 +11,7 @@ from decimal import Decimal
 from pathlib import Path
 
 import kafka
-from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from federation.servers import CACHE, until
 from pyarrow.flight import FlightClient
@@ -209,11 +209,6 @@ class Clients(Case):
         for count in [b"\xfe" + b"\xff" * 8 + b"\1", b"\xfe\xff\xff\xff\x0f"]:
             [error] = produce(self.servers, "lists", [empty[:5] + count + b"\2\0"])
             self.assertEqual(error.code(), KafkaError.INVALID_RECORD)
-
-    def test_transactions_are_refused(self):
-        producer = Producer({**QUIET, "bootstrap.servers": self.servers, "transactional.id": "t"})
-        with self.assertRaisesRegex(KafkaException, "TRANSACTIONAL_ID_AUTHORIZATION_FAILED"):
-            producer.init_transactions(30)
 
     def test_claimed_lengths_close_only_their_connection(self):
         metadata = struct.pack(">hhih", 3, 1, 7, -1) + struct.pack(">i", 2**31 - 1)

@@ -3,11 +3,19 @@
 import json
 import socket
 import struct
+import time
+from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
 import kafka
 import zstandard
-from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
+from confluent_kafka import (
+    TIMESTAMP_LOG_APPEND_TIME,
+    Consumer,
+    KafkaError,
+    KafkaException,
+    TopicPartition,
+)
 from confluent_kafka import ConsumerGroupState as State
 from confluent_kafka.admin import (
     AdminClient,
@@ -21,6 +29,8 @@ from federation.servers import until
 from .case import QUIET, Broker, Case, Registry, consume, produce
 
 ONE = struct.pack(">i", 1)
+#: The position in a batch of the attributes that name its codec.
+CODEC_AT = 22
 
 
 def text(value):
@@ -92,6 +102,109 @@ class Topics(Case):
         self.assertEqual(produce(node.kafka, "Old.v1", [b"c"]), [2])
         self.assertEqual(produce(node.kafka, "old-v1", [b"d"]), [0])
 
+    def test_a_topic_answers_to_the_name_of_its_stream(self):
+        produce(self.servers, "Page-Views.v1", ["a"])
+        produce(self.servers, "page_views_v1", ["b"])
+        self.assertEqual(self.values("page_views_v1"), ["a", "b"])
+        with self.assertRaisesRegex(KafkaException, "UNKNOWN_TOPIC"):
+            result(self.admin.delete_topics(["page_views_v1"]))
+        self.create("page_views_v1")
+        self.assertEqual(self.values("page_views_v1"), [])
+        self.assertEqual(self.values("Page-Views.v1"), ["a", "b"])
+
+    def test_the_settings_of_kafka_are_accepted_and_described(self):
+        pairs = """cleanup.policy=compact retention.ms=5000 retention.bytes=1000 preallocate=false
+            min.insync.replicas=3 message.format.version=3.0-IV1 segment.jitter.ms=0
+            index.interval.bytes=4096 file.delete.delay.ms=60000 local.retention.ms=-2
+            max.compaction.lag.ms=9223372036854775807 leader.replication.throttled.replicas=
+            remote.storage.enable=false message.downconversion.enable=true"""
+        chosen = dict(pair.split("=") for pair in pairs.split())
+        self.create("tuned", chosen)
+        found = result(self.admin.describe_configs([ConfigResource("topic", "tuned")]))
+        self.assertEqual({name: found[name].value for name in chosen}, chosen)
+        query = "SELECT retention, replicas FROM system.streams WHERE name = 'tuned'"
+        self.assertEqual(self.node.sql(query), [("forever", 5)])
+        change = ConfigEntry(
+            "cleanup.policy", "delete", incremental_operation=AlterConfigOpType.APPEND
+        )
+        resource = ConfigResource("topic", "tuned", incremental_configs=[change])
+        result(self.admin.incremental_alter_configs([resource]))
+        self.assertEqual(self.node.sql(query), [("5 seconds", 5)])
+        self.assertEqual(
+            produce(self.servers, "tuned", ["no key"])[0].code(), KafkaError.INVALID_RECORD
+        )
+        result(
+            self.admin.alter_configs([ConfigResource("topic", "tuned", {"retention.ms": "7000"})])
+        )
+        self.assertEqual(produce(self.servers, "tuned", ["no key"]), [0])
+        typed = "CREATE STREAM no (n INT) WITH (topic_settings = 'cleanup.policy=compact')"
+        self.assertIn("needs a raw stream", self.node.error(typed))
+
+    def test_a_setting_that_would_have_no_effect_is_refused(self):
+        pairs = """preallocate=true index.interval.bytes=1 segment.index.bytes=4096
+            segment.jitter.ms=5 file.delete.delay.ms=0 compression.lz4.level=17
+            leader.replication.throttled.replicas=* follower.replication.throttled.replicas=0:1
+            message.format.version=0.10.2 compression.gzip.level=10 compression.zstd.level=23
+            remote.storage.enable=true"""
+        for name, value in (pair.split("=") for pair in pairs.split()):
+            with self.assertRaisesRegex(KafkaException, f"INVALID_CONFIG.*{name} cannot be"):
+                self.create("untuned", {name: value})
+
+    def fetch(self, topic, version=4, bytes_min=1, wait_ms=60_000, bytes_max=1 << 20):
+        """Returns the batches at the start of a topic as they are sent, by Fetch 4 or 10."""
+        limits = struct.pack(">iiiib", -1, wait_ms, bytes_min, bytes_max, 0)
+        partition = struct.pack(">iqi", 0, 0, bytes_max)
+        if version == 10:
+            limits += struct.pack(">ii", 0, -1)
+            partition = struct.pack(">iiqqii", 0, -1, 0, -1, bytes_max, 0)
+        with socket.create_connection(self.servers.split(":"), 50) as connection:
+            response = call(connection, 1, version, limits + ONE + text(topic) + ONE + partition)
+        return response[len(topic) + (58 if version == 10 else 44) :]
+
+    def test_a_topic_is_fetched_in_its_codec(self):
+        values = [f"the value of record {n * n}" for n in range(5_000)]
+        for number, codec in enumerate(["uncompressed", "gzip", "snappy", "lz4", "zstd"]):
+            self.create(codec, {"compression.type": codec})
+            produce(self.servers, codec, values)
+            self.assertEqual(self.fetch(codec, 10)[CODEC_AT], number)
+            found = consume(self.servers, codec, **{"check.crcs": True})
+            self.assertEqual([record.value().decode() for record in found], values)
+        self.assertEqual(self.fetch("zstd", 4)[CODEC_AT], 0)
+
+        for codec, level in [("gzip", "1"), ("zstd", "-100")]:
+            size = len(self.fetch(codec, 10))
+            faster = {"compression.type": codec, f"compression.{codec}.level": level}
+            result(self.admin.alter_configs([ConfigResource("topic", codec, faster)]))
+            self.assertGreater(len(self.fetch(codec, 10)), size)
+
+    def test_a_fetch_waits_for_its_least_bytes(self):
+        produce(self.servers, "slow", ["first"])
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(self.fetch, "slow", bytes_min=1_000)
+            self.assertIn(b"first", self.fetch("slow", bytes_min=1_000, wait_ms=300))
+            produce(self.servers, "slow", ["second"])
+            produce(self.servers, "slow", ["third" * 200])
+            self.assertRegex(waiting.result(), b"(?s)first.*second.*third")
+        # A response that is full has nothing to wait for.
+        self.assertIn(b"first", self.fetch("slow", bytes_min=1_000, bytes_max=500))
+
+    def test_a_topic_replaces_or_bounds_the_times_of_records(self):
+        self.create("stamped", {"message.timestamp.type": "LogAppendTime"})
+        producer = kafka.KafkaProducer(bootstrap_servers=self.servers)
+        self.addCleanup(producer.close)
+        before = int(time.time() * 1000)
+        times = [producer.send("stamped", b"v", timestamp_ms=1).get(60).timestamp for _ in range(9)]
+        self.assertLessEqual(before, times[0])
+        found = [
+            record.timestamp()
+            for record in consume(self.servers, "stamped", **{"check.crcs": True})
+        ]
+        self.assertEqual(found, [(TIMESTAMP_LOG_APPEND_TIME, ms) for ms in times])
+        self.create("recent", {"message.timestamp.before.max.ms": "600000"})
+        [error] = produce(self.servers, "recent", [{"value": b"v", "timestamp": 1}])
+        self.assertEqual(error.code(), KafkaError.INVALID_TIMESTAMP)
+        self.assertEqual(produce(self.servers, "recent", ["now"]), [0])
+
     def test_a_raw_topic_stays_raw(self):
         produce(self.servers, "clicks", ["before"])
         self.node.sql("ALTER STREAM clicks ADD COLUMN note TEXT DEFAULT 'none'")
@@ -100,7 +213,7 @@ class Topics(Case):
         self.assertIn("topic_format", self.node.error("ALTER STREAM clicks RENAME key TO k"))
 
     def test_a_setting_is_applied_or_refused(self):
-        for name in ["retention.bytes", "retention.mss", "message.timestamp.type"]:
+        for name in ["cleanup.policy", "retention.mss", "message.timestamp.type"]:
             self.assertRaisesRegex(KafkaException, "INVALID_CONFIG", self.create, "no", {name: "1"})
         self.create("small", {"max.message.bytes": "500"})
         change = ConfigEntry("retention.ms", "3600000", incremental_operation=AlterConfigOpType.SET)

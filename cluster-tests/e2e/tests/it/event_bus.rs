@@ -43,6 +43,38 @@ async fn kafka_clients_work_unchanged() -> Result<()> {
     run("test_listener").await
 }
 
+/// Like [`run`], for a module that needs Kafka's Java client and these other folders of the cache.
+async fn run_with_java(module: &str, others: &[&str]) -> Result<()> {
+    let cache = paths::cache_dir()?;
+    let is_installed = |name: &&str| cache.join(name).join("installed.txt").exists();
+    let has_compiler = Command::new("javac").arg("-version").output().await.is_ok();
+    if !has_compiler || !["kafka-java"].iter().chain(others).all(is_installed) {
+        skip("a JDK or a Kafka client is missing; `cargo xtask test` installs them");
+        return Ok(());
+    }
+    run(module).await
+}
+
+#[tokio::test]
+async fn java_quix_streams_and_aiokafka_work_unchanged() -> Result<()> {
+    run_with_java("test_libraries", &["quix-venv"]).await
+}
+
+#[tokio::test]
+async fn kafka_clients_outlast_kills_within_transactions() -> Result<()> {
+    run_with_java("test_exactly_once", &[]).await
+}
+
+#[tokio::test]
+async fn kafka_transactions_take_effect_as_a_whole() -> Result<()> {
+    run("test_transactions").await
+}
+
+#[tokio::test]
+async fn kafka_groups_are_shared_by_grant() -> Result<()> {
+    run("test_grants").await
+}
+
 #[tokio::test]
 async fn kafka_clients_outlast_killed_leaders() -> Result<()> {
     run("test_failover").await
@@ -56,4 +88,19 @@ async fn kafka_sources_and_sinks_copy_exactly() -> Result<()> {
 #[tokio::test]
 async fn kafka_topics_keep_their_names_and_settings() -> Result<()> {
     run("test_topics").await
+}
+
+#[tokio::test]
+async fn kafka_topics_are_compacted_and_trimmed() -> Result<()> {
+    run("test_cleanup").await
+}
+
+#[tokio::test]
+async fn kafka_groups_move_to_a_mirror_and_back() -> Result<()> {
+    run("test_mirror").await
+}
+
+#[tokio::test]
+async fn debezium_keeps_the_values_of_postgres() -> Result<()> {
+    run("test_debezium").await
 }
