@@ -115,14 +115,23 @@ COLUMNS = [
     ),
     Column("ia", "ints", "int[]", "{};{1};{1,2,3};{3,1,1};{1,NULL};{NULL};{-1,0}"),
     Column("sa", "texts", "text[]", '{};{a};{a,ab,é};{"",NULL};{"a b",A,A}'),
-    # The documents are written as jsonb prints them, because we keep their text.
     Column(
         "j",
         "json",
         "jsonb",
-        '{};[];null;7;"a";[1, 2, [3]];["a", null];{"a": 1, "b": "x"};{"a": null};'
+        '{};[];null;7;"a";[1, 2, [3]];["a", null];{"b":"x","a":1};{ "a":null };'
         '{"a": {"b": [1, 2.5]}, "b": true};{"a": "é", "b": [{"a": 1}]}',
     ),
+]
+
+
+# The parameters of the last two are compared with columns that their arguments name too.
+FUNCTIONS = [
+    "clamped(value bigint, most bigint) RETURNS bigint RETURN greatest(0, least(value, most))",
+    "label(text, bigint DEFAULT 7) RETURNS text STRICT RETURN concat($1, ':', $2)",
+    "namesakes(wanted bigint) RETURNS bigint RETURN (SELECT count(*) FROM u a WHERE k = wanted)",
+    "partners(wanted bigint) RETURNS TABLE (id int, s text) LANGUAGE sql "
+    "AS 'SELECT a.id, a.s FROM u a WHERE a.k = wanted'",
 ]
 
 
@@ -131,7 +140,7 @@ def quoted(text: str) -> str:
 
 
 def definitions(are_streams: bool) -> Iterator[str]:
-    """Yields the statements that create the tables."""
+    """Yields the statements that create the tables and functions."""
     columns = ", ".join(f"{column.name} {column.type}" for column in COLUMNS)
     for table in ROWS:
         body = f"{table} (id int NOT NULL, {columns})"
@@ -139,6 +148,7 @@ def definitions(are_streams: bool) -> Iterator[str]:
             yield f"CREATE STREAM {body} PARTITION BY (id) WITH (partitions = 2)"
         else:
             yield f"CREATE TABLE {body}"
+    yield from (f"CREATE FUNCTION {function}" for function in FUNCTIONS)
 
 
 def inserts(random: Random) -> Iterator[str]:

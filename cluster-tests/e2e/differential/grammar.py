@@ -221,3 +221,23 @@ VALUE_FRAMES = {
     "numeric": "RANGE BETWEEN 1.5 PRECEDING AND CURRENT ROW",
     "timestamp": "RANGE BETWEEN INTERVAL '30 days' PRECEDING AND CURRENT ROW",
 }
+
+# Further aggregates that need all values of their group, by the kind of their result.
+DOCUMENTS = {
+    "value": COLLECTING
+    + _list("""
+        jsonb_agg($json ORDER BY $order); to_jsonb(array_agg($json ORDER BY $order))
+        jsonb_agg(jsonb_build_object('k', $small, 's', $text::text) ORDER BY $order)
+        array_agg(DISTINCT a.k ORDER BY a.k); array_agg(a.k ORDER BY a.k DESC)
+        percentile_disc(0.3) WITHIN GROUP (ORDER BY $int); count(DISTINCT a.j)
+    """),
+    "approx": ["percentile_cont(0.123456789) WITHIN GROUP (ORDER BY $int)"],
+}
+CALLS = _list("""
+    clamped($int, $small); clamped(most => $int, value => namesakes(a.k)); label($text)
+    label($text, $int); namesakes($small)
+""")
+EXCLUDING = _list("""
+    , a.id ROWS BETWEEN 2 PRECEDING AND 1 FOLLOWING EXCLUDE CURRENT ROW
+    GROUPS BETWEEN 1 PRECEDING AND 1 FOLLOWING EXCLUDE TIES; RANGE UNBOUNDED PRECEDING EXCLUDE GROUP
+""")

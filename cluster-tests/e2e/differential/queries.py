@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from random import Random
 
-from . import grammar
+from . import grammar, writes
 from .data import ROWS, ZONES
 from .expressions import Scope
 from .tree import NOTHING, Case, Node, Route, node, optional
@@ -22,9 +22,12 @@ def case(seed: int, number: int) -> Case:
     random = Random(f"{seed} {number}")
     scope = Scope(random, depth=random.choice([1, 1, 2, 2, 3]))
     shape = random.choices(list(SHAPES), list(SHAPES.values()))[0]
+    is_application = number % APPLICATION_PERIOD == 0
+    if is_application:
+        shape = random.choice(APPLICATION_SHAPES)
     query = shape(scope)
     route = Route.DIRECT
-    if shape is maintained:
+    if shape is maintained or is_application and scope.chance(0.5):
         route = Route.MATERIALIZED
     elif query.kind != "ordered" and scope.chance(0.1):
         route = Route.VIEW
@@ -224,6 +227,36 @@ def windowed(scope: Scope) -> Node:
     values = [_window(scope) for _ in range(scope.random.randint(1, 2))]
     return node("query", "SELECT a.id, ", _outputs(values), _from(scope), scope.where(0.2))
 
+
+def collected(scope: Scope) -> Node:
+    kinds = [scope.pick(["value"] * 4 + ["approx"]) for _ in range(2)]
+    calls = [node(kind, scope.fill("call", scope.pick(grammar.DOCUMENTS[kind]))) for kind in kinds]
+    if scope.chance(0.6):
+        return _grouped(scope, calls)
+    key, sets = scope.random.choice([("a.j", "a.j"), ("a.k, a.b", "ROLLUP (a.k, a.b)")])
+    return node("query", f"SELECT {key}, ", _outputs(calls), _from(scope), f" GROUP BY {sets}")
+
+
+def with_function(scope: Scope) -> Node:
+    if scope.chance(0.25):
+        rows = scope.fill("call", "partners($small)")
+        return node("query", "SELECT a.id, p.id AS other, p.s", _from(scope), ", ", rows, " p")
+    call = scope.fill("call", scope.pick(grammar.CALLS))
+    return node("query", "SELECT a.id, ", _outputs([call]), _from(scope), scope.where(0.3))
+
+
+def with_peers(scope: Scope) -> Node:
+    order = f"ORDER BY {scope.column('int').sql()}{scope.pick(DIRECTIONS)}"
+    if scope.chance(0.3):
+        return node("query", "SELECT a.id", _from(scope), f" {order} FETCH FIRST 3 ROWS WITH TIES")
+    call = scope.fill("call", scope.pick(["count(*)", "sum($int)", "min($numeric)", "max($int)"]))
+    window = f" OVER ({order} {scope.pick(grammar.EXCLUDING)}) AS c0"
+    return node("query", "SELECT a.id, ", call, window, _from(scope))
+
+
+# One case in so many has one of these shapes, which run as queries and as materialized views.
+APPLICATION_PERIOD = 20
+APPLICATION_SHAPES = [writes.script, writes.script, collected, collected, with_function, with_peers]
 
 # The share of each shape, in per cent.
 SHAPES: dict[Callable[[Scope], Node], int] = {

@@ -29,6 +29,7 @@ class Rows:
 
     types: list[int]
     rows: list[Row]
+    tag: str | None = None
 
 
 @dataclass(frozen=True)

@@ -18,6 +18,7 @@ UNCLEAR_STATES = {"XX000", "57014"}
 UNCLEAR_WORDS = re.compile(
     r"(?i:internal error|panic|bug report)|DataFusion|Arrow|Utf8|\b(U?Int|Float|Decimal|Date)\d+\b"
     r"|\b(Timestamp|Interval|Duration|List|Union|Time64)\(|\bBoolean\b|MonthDayNano"
+    r"|[a-z]second\(|\bSome\("
 )
 ROWS_SHOWN = 4
 
