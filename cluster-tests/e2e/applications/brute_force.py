@@ -54,6 +54,11 @@ def grouped(rows, key):
     return groups
 
 
+def of_last_hour(rows, time_of):
+    """The workloads have no time near the start of the hour, so a test's length does not matter."""
+    return [row for row in rows if time_of(row) > datetime.now(UTC) - timedelta(hours=1)]
+
+
 def only(row, *columns):
     return {column: row[column] for column in columns}
 
@@ -63,7 +68,10 @@ def placed(rows):
 
 
 def retail(rounds):
-    products = {it["product_id"]: it for it in current(rounds, ["product_id"], "edit_catalog")}
+    catalog = rows_of(rounds, "open") + rows_of(rounds, "edit_catalog")
+    products = {it["product_id"]: it for it in catalog}
+    lines = of_last_hour(rows_of(rounds, "place_orders"), lambda it: it["ordered_at"])
+    sold = Counter(line["product_id"] for line in lines)
     reviews = current(rounds, ["review_id"], "post_reviews", "withdraw_reviews")
     reviews = grouped(reviews, lambda it: it["product_id"])
     votes = current(rounds, ["review_id", "customer_id"], "vote", "withdraw_votes")
@@ -91,7 +99,11 @@ def retail(rounds):
         best = sorted(map(scored, reviews[number]), key=lambda it: (-it["wilson"], it["review_id"]))
         others = sorted((-count, other) for (one, other), count in pairs.items() if one == number)
         rated = sorted(map(rating, products), key=lambda it: (-it["score"], it["product_id"]))
+        price = products[number]["price"]
         return {
+            "Sold in the last hour": [
+                {"price": price, "copies": sold[number], "revenue": sold[number] * price}
+            ],
             "Product": [only(rating(number), "title", "genre", "reviews", "score")],
             "Most helpful reviews": placed([it | {"wilson": Near(it["wilson"])} for it in best]),
             "Customers also bought": placed(
@@ -106,7 +118,8 @@ def retail(rounds):
 def fitness(rounds):
     efforts = current(rounds, ["effort_id"], "upload", "delete_efforts")
     segments = {it["segment_id"]: it for it in rows_of(rounds, "load_segments")}
-    passes = grouped(rows_of(rounds, "record_passes"), lambda it: (it["source"], it["target"]))
+    passes = of_last_hour(rows_of(rounds, "record_passes"), lambda it: it["at"])
+    passes = grouped(passes, lambda it: (it["source"], it["target"]))
     town = networkx.DiGraph()
     for road in rows_of(rounds, "load_roads"):
         stops = [it["stopped_s"] for it in passes[road["source"], road["target"]]]
@@ -213,7 +226,7 @@ def logs(rounds):
     rates = {key: sum(it[3] for it in all) / len(all) for key, all in minutes.items()}
     earlier = {key: rates.get((key[0], key[1] - timedelta(days=7))) for key in rates}
     alerts = [
-        {"minute": key[1], "service": key[0], "error_rate": rates[key], "week_ago": earlier[key]}
+        {"minute": key[1], "service": key[0]}
         for key in sorted(rates, key=lambda it: (-it[1].timestamp(), it[0]))
         if earlier[key] is not None
         and len(minutes[key]) >= 10
@@ -226,7 +239,8 @@ def logs(rounds):
         keys = sorted((key for key in minutes if key[0] == service), reverse=True)
         points = numpy.array([[len(minutes[key]), rates[key]] for key in keys])
         scores = numpy.sqrt(EmpiricalCovariance().fit(points).mahalanobis(points))
-        texts = grouped([it for it in entries if it[2] == service], lambda it: template(it[5]))
+        recent = of_last_hour(entries, lambda it: it[0])
+        texts = grouped([it for it in recent if it[2] == service], lambda it: template(it[5]))
         return {
             "By minute": [
                 {
@@ -248,7 +262,7 @@ def logs(rounds):
             "Silent hosts": [
                 {"host": host, "last_at": at}
                 for host, at in seen.items()
-                if at < max(seen.values()) - timedelta(minutes=3)
+                if at < datetime.now(UTC) - timedelta(minutes=10)
             ],
         }
 
@@ -279,6 +293,7 @@ def bus(rounds):
     messages = sorted(bus_messages(rounds), key=lambda it: (it["at"], it["message_id"]))
     objects = grouped(messages, lambda it: it["object"])
     topics = Counter(it["topic"] for it in messages)
+    newest = sorted(messages, key=lambda it: it["at"], reverse=True)
     deployed = []
     for (service, change), all in grouped(
         messages, lambda it: (it["object"], it["change"])
@@ -310,6 +325,7 @@ def bus(rounds):
                 for at, change, name, minutes in deployed
                 if name == service
             ][:5],
+            "Timeline": [only(it, "topic", "change", "author") for it in newest[:200]],
             "Topics": [{"topic": it, "messages": count} for it, count in sorted(topics.items())],
         }
 

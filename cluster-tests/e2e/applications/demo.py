@@ -9,39 +9,37 @@ import webbrowser
 from contextlib import suppress
 
 from .deployment import NAMES, Deployment, play, rounds
-from .page import serve
 
 
 def run(name: str, count: int, pause: float) -> bool:
     """Plays this many rounds, with a kill and an audit. Returns true if every view is equal."""
     print(f"Starting three nodes, and what else {name} needs")
     with Deployment([name], "--memory-bytes=1GB", "--segment-age=10s") as cluster:
-        application, status = cluster.install(name), ["Starting"]
-        with serve(name, application, status) as url:
-            print(f"The page is at {url}, and the console at http://{cluster.nodes[0].http}/")
-            print(f"For SQL: alluvium sql --addr {cluster.nodes[0].client}", flush=True)
-            if sys.stdout.isatty():
-                webbrowser.open(url)
-            killed, state = None, "All three nodes are up."
-            for number, actions in enumerate(itertools.islice(rounds(name), count), 1):
-                if number == min(20, count // 3 + 1):
-                    killed, state = cluster.leader(), "The leader was killed with SIGKILL."
-                    killed.kill()
-                    print(state, flush=True)
-                elif killed and number == min(40, 2 * count // 3 + 1):
-                    killed.start()
-                    killed, state = None, "The killed node is back."
-                    print(state, flush=True)
-                play(application, actions)
-                status[:] = [f"Round {number} of {count} of the generated workload. {state}"]
-                time.sleep(pause)
-            verdicts = {view: cluster.audit(view) for view in cluster.views(name)}
-            for view, verdict in verdicts.items():
-                print(f"AUDIT VIEW {view}: {', '.join(verdict)}")
-            if sys.stdin.isatty():
-                status[:] = ["The workload has ended."]
-                input("Press Enter to stop the cluster and remove its data.")
-            return all(verdict == {"equal"} for verdict in verdicts.values())
+        application, site = cluster.install(name), cluster.sites[name]
+        workload = itertools.islice(rounds(name), count)
+        play(application, next(workload))
+        print(f"The page is at {site.url}, and the console at http://{cluster.nodes[0].http}/")
+        print(f"For SQL: alluvium sql --addr {cluster.nodes[0].client}", flush=True)
+        if sys.stdout.isatty():
+            webbrowser.open(site.url)
+        killed = None
+        for number, actions in enumerate(workload, 2):
+            time.sleep(pause)
+            if number == min(20, count // 3 + 1):
+                # The user may have killed a node already.
+                if site.kill(leader := cluster.leader()):
+                    killed = leader
+                    print("The leader was killed with SIGKILL.", flush=True)
+            elif killed and number == min(40, 2 * count // 3 + 1):
+                site.start(killed)
+                print("The killed node is back.", flush=True)
+            play(application, actions)
+        verdicts = {view: cluster.audit(view) for view in cluster.views(name)}
+        for view, verdict in verdicts.items():
+            print(f"AUDIT VIEW {view}: {', '.join(verdict)}")
+        if sys.stdin.isatty():
+            input("The workload has ended. Press Enter to stop the cluster and remove its data.")
+        return all(verdict == {"equal"} for verdict in verdicts.values())
 
 
 def main() -> None:

@@ -23,6 +23,7 @@ from psycopg.conninfo import make_conninfo
 from pyarrow.fs import LocalFileSystem, SubTreeFileSystem
 
 from . import ROOT
+from .site import Site
 
 NAMES = ["retail", "fitness", "logs", "bus", "cost"]
 
@@ -54,7 +55,9 @@ class Deployment(ExitStack):
         return self
 
     def start(self, stack: ExitStack) -> None:
-        servers, environment = [], {}
+        self.sites = {name: stack.enter_context(Site(name, self)) for name in self.names}
+        # A site receives the requests of its application's webhook.
+        servers, environment = list(self.sites.values()), {}
         if self.names & {"retail", "cost"}:
             self.postgres = stack.enter_context(Postgres())
             servers.append(self.postgres)
@@ -72,11 +75,12 @@ class Deployment(ExitStack):
             tier = stack.enter_context(tempfile.TemporaryDirectory(prefix="tier-"))
             self.store = DirectoryStore(Path(files))
             self.flags += [f"--import-dir={files}", f"--tier-url=file://{tier}"]
-        self.flags += [allow(*servers)] if servers else []
+        self.flags += [allow(*servers)]
         self.nodes: list[Node] = []
         self.kafka = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-        for kafka in self.kafka:
+        for number, kafka in enumerate(self.kafka, 1):
             own = [f"--kafka-listen={kafka}"] if "bus" in self.names else []
+            own += [f"--name=n{number}"]
             node = Node(*self.flags, *own, seed=next(iter(self.nodes), None))
             node.options["env"] = environment
             self.nodes.append(stack.enter_context(node))
@@ -93,9 +97,12 @@ class Deployment(ExitStack):
         if (folder / "postgres.sql").exists():
             self.postgres.sql((folder / "postgres.sql").read_text())
             self.db.script(self.postgres.server("shop" if name == "retail" else "finance"))
-        if name == "cost":
+            self.db.script((folder / "source.sql").read_text())
+        pager = f"'{self.sites[name].url}v1/streams/logs.pager/events'"
+        self.db.script((folder / "schema.sql").read_text().replace(":'pager'", pager))
+        if (folder / "files.sql").exists():
             self.db.script(self.store.server("lake"))
-        self.db.script((folder / "schema.sql").read_text())
+            self.db.script((folder / "files.sql").read_text())
         client = importlib.import_module(module)
         match name:
             case "retail":

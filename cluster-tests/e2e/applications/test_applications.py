@@ -7,9 +7,7 @@ import unittest
 from concurrent.futures import Future, ThreadPoolExecutor
 from unittest import mock
 
-from federation.servers import until
-
-from examples.logs.client import notifications
+from federation.servers import once_available, until
 
 from . import brute_force
 from .deployment import Deployment, play, rounds
@@ -71,8 +69,11 @@ class Applications(unittest.TestCase):
         self.assertTrue(read)
         self.assertLessEqual(read, set(self.cluster.views(self.name)))
         for view in self.cluster.views(self.name):
-            operators = db.query(f"EXPLAIN VIEW {view}").table.to_pydict()
-            self.assertEqual(set(operators["how"]), {"incremental"}, operators)
+            # The view has stored rows, or is a fold whose reads only name its columns.
+            operators = db.query(f"EXPLAIN VIEW {view}").rows()
+            if not any(row["operator"].startswith("result by") for row in operators):
+                for row in (row for row in operators if row["how"] != "incremental"):
+                    self.assertRegex(row["operator"], "^Projection", operators)
             self.assertEqual(self.cluster.audit(view), {"equal"}, view)
 
     def test_retail(self):
@@ -100,13 +101,9 @@ class Applications(unittest.TestCase):
 
     def test_logs(self):
         self.deploy("logs", "--segment-age=1s")
-        db, told = self.cluster.db, []
+        db = self.cluster.db
         for stream in ["logs.access", "logs.syslog", "otel_logs"]:
             db.query(f"ALTER STREAM {stream} SET (local_retention = '1 second')")
-        # The subscriber is connected to the node that is killed.
-        self.application.db = self.enterContext(self.cluster.client(self.cluster.leader()))
-        alerts = self.enterContext(self.application.watch_alerts())
-        listening = self.threads.submit(lambda: [told.append(it) for it in notifications(alerts)])
         self.play_with_a_kill()
 
         tiered = """SELECT sum(events) AS events FROM system.segments
@@ -118,15 +115,15 @@ class Applications(unittest.TestCase):
         self.assertEqual(unparsed, [{"lines": ROUNDS}])
 
         def standing():
-            last = {(row["service"], row["minute"]): what for what, row in told}
-            return {key for key, what in last.items() if what == "raised"}
+            """Returns the alerts that the webhook has raised and not cleared."""
+            told = db.query("SELECT * FROM logs.notifications ORDER BY received_at").rows()
+            last = {(row["service"], row["minute"]): row["change"] for row in told}
+            return {key for key, change in last.items() if change == "upsert"}
 
         expected = brute_force.logs(self.played)("web")["Alerts"]
         self.assertEqual({it["service"] for it in expected}, {"web", "checkout"})
         expected = {(it["service"], it["minute"]) for it in expected}
         until(lambda: self.assertEqual(standing(), expected))
-        alerts.close()
-        listening.result()
 
     def test_bus(self):
         self.deploy("bus")
@@ -177,3 +174,12 @@ class Applications(unittest.TestCase):
         play(self.application, self.played[-1])
         self.check(choices[0])
         self.assertNotEqual(self.application.page()["Cost by team"][0]["team"], before[0]["team"])
+
+        # A team sees only its own rows.
+        self.cluster.db.script("CREATE ROLE search; GRANT teams TO search")
+        with self.cluster.nodes[0].connect() as session:
+            until(lambda: session.execute("SET ROLE search"))
+            for view in ["rated", "by_team", "against_bill", "trend"]:
+                teams = f"SELECT DISTINCT team FROM cost.{view}"
+                rows = once_available(lambda sql=teams: session.execute(sql).fetchall())
+                self.assertEqual(rows, [("search",)])

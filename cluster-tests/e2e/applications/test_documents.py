@@ -19,6 +19,8 @@ class Documents(unittest.TestCase):
     def test_examples(self):
         node = self.enterContext(Node("--memory-bytes=256MB"))
         db = self.enterContext(Client(node.client))
+        # A reader runs the examples on one node, so their names must not collide.
+        db.script(first_block("../README.md", "sql"))
         self.assertEqual(db.script(first_block("MODELS.md", "sql"))[-1].rows(), [{"minutes": 29}])
         route = db.script(first_block("ROUTING.md", "sql"))[-1].table
         self.assertEqual(route["node"].to_pylist(), ["home", "bridge", "work"])

@@ -26,6 +26,16 @@ async fn the_examples_in_the_manual_run() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_guides_run_and_print_their_expected_output() -> Result<()> {
+    run("test_guides").await
+}
+
+#[tokio::test]
+async fn unnamed_nodes_get_distinct_names() -> Result<()> {
+    run("test_node_names").await
+}
+
+#[tokio::test]
 async fn models_equal_those_of_scikit_learn() -> Result<()> {
     run("test_models").await
 }
@@ -38,4 +48,9 @@ async fn routes_equal_those_of_networkx() -> Result<()> {
 #[tokio::test]
 async fn the_python_package_appends_reads_and_resumes() -> Result<()> {
     run("test_package").await
+}
+
+#[tokio::test]
+async fn the_typescript_package_appends_reads_and_resumes() -> Result<()> {
+    run("test_typescript").await
 }
