@@ -3,6 +3,7 @@
 import threading
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Self
 
 import alluvium_client
@@ -12,9 +13,12 @@ Rows = Counter[tuple[Any, ...]]
 
 
 def files_with(node: Node, text: str) -> list[str]:
-    """Returns the files of a node that have a text. One that is removed meanwhile raises."""
-    files = [path for path in node.folder.glob("data/**/*") if path.is_file()]
-    return [str(path) for path in files if text.encode() in path.read_bytes()]
+    """Returns the files of a node that have a text."""
+    while True:
+        # A removed file may have been rewritten under another name, so the search restarts.
+        with suppress(FileNotFoundError):
+            files = [path for path in node.folder.glob("data/**/*") if path.is_file()]
+            return [str(path) for path in files if text.encode() in path.read_bytes()]
 
 
 class Follower:

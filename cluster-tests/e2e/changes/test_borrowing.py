@@ -75,7 +75,7 @@ class Borrowing(Case):
         self.sql = self.node.sql
         self.sql("CREATE STREAM orders (id INT, item INT) WITH (retention = '1 second')")
         self.sql("""CREATE TABLE items (item INT PRIMARY KEY, note TEXT, shelf TEXT)
-            WITH (partitions = 3, replicas = 1)""")
+            WITH (partitions = 3, replicas = 1, everywhere = true)""")
         self.create("shelves", SHELVES.format(""))
         each = "FROM generate_series(1, 30) g (n)"
         shelve = f"""INSERT INTO items SELECT n, repeat('x', 50000), '{{}}' {each}

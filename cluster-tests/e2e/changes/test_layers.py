@@ -208,6 +208,15 @@ class Folds(Case):
         self.create("hourly", f"{hours} EMIT FINAL")
         self.assertIn("no index was built", self.node.noticed("CREATE INDEX ON hourly (n)")[1])
 
+    def test_a_view_over_a_plain_view_can_have_a_retention(self):
+        self.start()
+        self.sql("CREATE STREAM hits (at TIMESTAMPTZ) WITH (event_time = 'at', partitions = 1)")
+        self.sql("CREATE VIEW plain AS SELECT at FROM hits")
+        hours = "SELECT date_trunc('hour', at), count(*) AS n FROM plain GROUP BY 1"
+        self.create("hourly", hours, "WITH (retention = '2 days')")
+        self.sql("INSERT INTO hits VALUES ('2020-01-01'), ('2020-01-09'), ('2020-01-09')")
+        self.assertEqual(self.sql("SELECT n FROM hourly"), [(2,)])
+
     def test_rankings_of_many_groups_stop_reading_them(self):
         self.fold()
         self.sql("INSERT INTO orders SELECT n, 'c' || n, 1 FROM generate_series(1, 21000) g (n)")

@@ -10,6 +10,7 @@ from pathlib import Path
 import pyarrow.parquet
 from federation.receiver import Receiver
 from federation.servers import Node, allow, once_available, until, until_redundant
+from shards.counters import await_shards
 from transactions.cluster import killed, started
 
 from .follower import Follower
@@ -133,6 +134,15 @@ class Sinks(unittest.TestCase):
             self.receiver.response = (200, {})
         until(lambda: self.posted()[-1][3] == 3)
         self.assertEqual([change[3] for change in self.posted()[ACCOUNTS:]], [0, 1, 1, 2, 2, 3])
+
+    def test_sinks_go_on_when_their_view_gets_other_shards(self):
+        node = self.start(1)
+        for shards in (4, 2):
+            node.sql(f"ALTER MATERIALIZED VIEW v SET (shards = {shards})")
+            node.sql("UPDATE accounts SET version = version + 1")
+            await_shards(node, "v", shards)
+            node.sql(f"DELETE FROM accounts WHERE id = {shards}")
+            self.await_sinks()
 
     def test_a_file_of_another_runner_fences_the_sink(self):
         node = self.start(1)

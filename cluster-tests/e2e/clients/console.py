@@ -163,7 +163,7 @@ def empty_pages(console):
     for _ in range(3):
         page.keyboard.press("Tab")
     page.keyboard.press("Enter")
-    expect(page.locator("#nav-cluster")).to_have_attribute("aria-current", "page")
+    expect(page.locator("#nav-overview")).to_have_attribute("aria-current", "page")
 
 
 def create(console):
@@ -351,12 +351,38 @@ def queries(console, other):
     expect(page.get_by_text("No running queries")).to_be_visible()
 
 
+def overview(console):
+    section("the overview has the graph, and says what is stuck")
+    page = console.page
+    for sql in [
+        "CREATE TABLE lengths (segment TEXT PRIMARY KEY, km INT)",
+        "CREATE VIEW speeds AS SELECT km / best_s AS speed FROM best JOIN lengths USING (segment)",
+        "CREATE MATERIALIZED VIEW stuck WITH (on_error = 'park') AS "
+        "SELECT sum(1 / (ride_id - 1450)) AS total FROM rides",
+    ]:
+        assert status_of("POST", "/v1/sql", {}, sql) == 200, sql
+    console.open("overview")
+    expect(page.locator(".lineage path")).to_have_count(4)
+    edges = set(page.locator(".lineage path title").all_text_contents())
+    assert edges == {"rides to best", "rides to stuck", "best to speeds", "lengths to speeds"}, edges
+    expect(page.get_by_label("table lengths")).to_be_visible()
+    expect(page.locator(".problem")).to_have_count(0)
+    ingest(1450, 1)
+    expect(page.get_by_label("stream rides")).to_contain_text("1,451 events")
+    expect(page.locator(".problem")).to_have_text([re.compile("view stuck: .*zero.*on_error")])
+    console.shot("overview")
+    page.get_by_label("view best").click()
+    expect(page.locator('[aria-label="Rows"]')).to_contain_text(SEGMENTS[-1])
+    expect(page.locator("pre.code")).to_contain_text("GROUP BY segment")
+    expect(page.locator(".operators")).to_contain_text("group by segment")
+
+
 def phone(browser):
     section("on a phone, and in the dark")
     look = {"viewport": {"width": 390, "height": 844}, "color_scheme": "dark", "locale": "en-US"}
     console = Console(browser.new_context(**look))
     console.page.goto(f"{BASE}/console/")
-    for name in ["cluster", "tables", "sql", "queries", "tail"]:
+    for name in ["overview", "cluster", "tables", "sql", "queries", "tail"]:
         console.open(name)
         expect(console.page.locator(".wait")).to_have_count(0)
         wide = console.page.evaluate("document.documentElement.scrollWidth - innerWidth")
@@ -382,6 +408,7 @@ def main():
         tables(console)
         tail(console)
         queries(console, other)
+        overview(console)
         consoles = [console, other, phone(browser)]
         section("nothing was complained of, nothing was asked of others")
         for one in consoles:

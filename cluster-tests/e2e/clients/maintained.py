@@ -86,11 +86,11 @@ def nexmark() -> tuple[list[str], dict[str, Any], list[str]]:
     return streams, data, queries
 
 
-def tpch() -> tuple[list[str], dict[str, Any], list[str]]:
+def tpch(scale: float = TPCH_SCALE) -> tuple[list[str], dict[str, Any], list[str]]:
     """Like `nexmark`."""
     data = {}
     with tempfile.TemporaryDirectory() as folder:
-        tables.generate(TPCH_SCALE, folder)
+        tables.generate(scale, folder)
         for name in tables.NAMES:
             with pyarrow.parquet.ParquetFile(f"{folder}/{name}.parquet") as file:
                 data[name] = tables.batches(file).read_all()
@@ -156,4 +156,5 @@ def main() -> None:
     sys.exit(1 if differences else 0)
 
 
-main()
+if __name__ == "__main__":
+    main()

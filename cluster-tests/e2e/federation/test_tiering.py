@@ -32,7 +32,7 @@ def insert(node, first, end):
 def logs_on_error(nodes):
     try:
         yield
-    except psycopg.Error as error:
+    except (psycopg.Error, AssertionError) as error:
         for node in nodes:
             error.add_note(f"The log of {node.client} ends with:\n{node.output()[-2000:]}")
         raise
@@ -102,8 +102,8 @@ class Tiering(Case):
         while old[0].sql(stored)[0][0] < disks * disk:
             with logs_on_error(old):
                 insert(old[0], count, count + step)
+                until(lambda: all(metric(node, "tier_waiting_bytes") < disk / 10 for node in old))
             count += step
-            until(lambda: all(metric(node, "tier_waiting_bytes") < disk / 10 for node in old))
         self.evicted(old[0], count)
         self.assertEqual(old[1].sql(f"{TOTALS} ORDER BY 1"), totals(count))
 

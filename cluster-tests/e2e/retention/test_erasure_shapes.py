@@ -205,6 +205,25 @@ class Bounded(ShapeCase):
         self.check(f"{reach} closed", (5, 2, "dan"))
         self.check(f"{ranks} final_ranks", ("eve", 700, 1), ("dan", 600, 2))
 
+    def test_final_models_sketches_and_texts_lose_her_name(self) -> None:
+        windows = f"{HORIZON} AS SELECT {START} AS start, {{}} AS v FROM orders GROUP BY 1"
+        self.start(
+            models=windows.format("naive_bayes(customer, cents)"),
+            texts=windows.format("min(customer) || ' of ' || count(*)"),
+            sketches=windows.format("top_k_state(customer, 9)"),
+            frequent=f"""{HORIZON} AS SELECT date_trunc('hour', start) AS hour,
+                top_k_merge(v, 9) AS top FROM sketches GROUP BY 1""",
+        )
+        self.erase()
+        self.check("SELECT predict_class(v, 500) FROM models", ("bob",), ("dan",))
+        self.check("SELECT v::JSON ->> 'rows' FROM models", ("2",), ("3",))
+        self.check("SELECT v FROM texts", (None,), ("dan of 4",))
+        self.check_disk()
+        self.add(("eve", 2, 1, 24))
+        merged = "(SELECT top_k_merge(v, 9) AS top FROM sketches) m"
+        for query in (COUNTERS, COUNTERS.replace("frequent", merged)):
+            self.check(query, ("bob", 1), ("cy", 1), ("dan", 2), ("eve", 2))
+
     def test_the_left_rows_of_a_join_outlast_their_match(self) -> None:
         pairs = """SELECT c.customer AS visitor, c.at, o.customer, coalesce(o.cents, 0) AS cents
           FROM clicks c LEFT JOIN orders o

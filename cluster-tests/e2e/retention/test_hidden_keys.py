@@ -141,6 +141,10 @@ class ComposedValues(HiddenKeyCase):
             "json_build_object('who', customer, 'also', 'cy', 'item', item)::TEXT",
             "jsonb_build_array(item, jsonb_build_object('to', ARRAY[customer || '/']))::TEXT",
             "to_json(ROW(item, customer))::TEXT",
+            "upper(customer || ' at ' || item)",
+            "initcap(trim(customer || ' ' || coalesce(nullif(item, 9)::TEXT, '')))",
+            "ARRAY[customer, item::TEXT]::TEXT",
+            "left(customer, 40)",
         ]
         queries = {
             f"v{number}": f"SELECT {value} AS c, count(*) FROM orders GROUP BY 1"

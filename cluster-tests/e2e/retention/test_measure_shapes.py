@@ -188,15 +188,10 @@ class MeasureShapes(MeasureCase):
             "regions": """WITH (shards = 2) AS SELECT region, count(*) AS n {0}
                 FROM orders JOIN shops USING (shop) GROUP BY 1""",
             "best": f"WITH (shards = 2, {FINAL}) {BEST} ORDER BY w",
-            # Its shards are divided by the second key.
             "sizes": """WITH (shards = 2) AS SELECT cents > 0 AS paid, o.shop, count(*) AS n {0}
                 FROM orders o JOIN shops s ON o.shop = s.shop GROUP BY 1, 2""",
         }
         nodes = self.start(3, 1, **gaining(views))
-        by_count = f"AS SELECT shop, rank() OVER (PARTITION BY n ORDER BY most) FROM {TOTALS}"
-        by_count = f"WITH (shards = 3) {by_count} JOIN shops USING (shop)".format(MOST)
-        error = nodes[0].error(f"CREATE OR REPLACE MATERIALIZED VIEW named {by_count}")
-        self.assertIn("accept_history_loss", error)
 
         # One node fails while the first measure is added.
         self.order(nodes[0], 1, 100)

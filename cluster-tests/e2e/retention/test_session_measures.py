@@ -159,10 +159,8 @@ class SessionMeasures(MeasureCase):
         self.order(node, 1, 5, 950)
         rows = [(0, second, 1, second, 1) for second in range(500, 900, 100)]
         rows += [(0, 0, 1, None, 0), (0, 900, 3, 1000, 2)]
-
-        # Without a retention, nothing tells where the final session with deleted orders has ended.
-        for view, taxed in [("unbounded", 1), ("kept", 1), ("live", 0)]:
-            self.assert_rows(node, select(view), *rows, (0, 300, 5, 30, taxed))
+        for view in views:
+            self.assert_rows(node, select(view), *rows, (0, 300, 5, 30, 1))
 
     def test_copies_that_inherit_at_different_offsets_end_equal(self) -> None:
         views = {

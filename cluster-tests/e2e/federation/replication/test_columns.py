@@ -73,10 +73,12 @@ class Columns(Case):
         self.assert_copied()
 
     def test_a_view_that_prevents_widening_is_named(self) -> None:
-        self.copy(typed("t", "numeric(8, 2)", "1") + typed("counts", "int", "1"))
-        both = f"SELECT x FROM {self.name}.t UNION ALL SELECT x FROM {self.name}.counts"
+        self.copy(typed("t", "int", "1") + typed("counts", "int", "1"))
+        both = (
+            f"SELECT ascii(chr(x)) x FROM {self.name}.t UNION ALL SELECT x FROM {self.name}.counts"
+        )
         self.node.sql(f"CREATE VIEW amounts AS {both}")
-        self.remote("ALTER TABLE t ALTER x TYPE numeric(10, 4); UPDATE t SET x = 1.2345")
+        self.remote("ALTER TABLE t ALTER x TYPE numeric(14, 4); UPDATE t SET x = 1.2345")
         self.change("ALTER TABLE counts ALTER x TYPE bigint; UPDATE counts SET x = 2", "counts")
         self.assertIn('view "amounts"', self.failure("t"))
         self.node.sql("DROP VIEW amounts")

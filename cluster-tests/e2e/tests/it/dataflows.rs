@@ -325,7 +325,8 @@ async fn a_parked_view_shows_in_metrics_status_and_system_views() -> Result<()> 
 async fn a_table_whose_events_cannot_be_read_shows_as_parked() -> Result<()> {
     let mut cluster = Cluster::start_on_loopback(3, &[]).await?;
     let client = cluster.client(0).await?;
-    let table = "CREATE TABLE docs (id BIGINT PRIMARY KEY) WITH (partitions = 6, replicas = 1)";
+    let table = "CREATE TABLE docs (id BIGINT PRIMARY KEY) \
+                 WITH (partitions = 6, replicas = 1, everywhere = true)";
     run(&client, &[table, "INSERT INTO docs VALUES (1)", "TABLE docs"]).await?;
     assert_eq!(number(&client, "SELECT count(*) FROM system.views WHERE view = 'docs'").await?, 0);
 

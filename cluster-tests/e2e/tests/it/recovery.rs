@@ -84,7 +84,7 @@ async fn a_survivor_forgets_the_rows_of_partitions_that_it_lacks() -> Result<()>
     let mut cluster = Cluster::start_on_loopback(3, &[]).await?;
     let client = cluster.client(0).await?;
     let table = "CREATE TABLE t (id BIGINT PRIMARY KEY, era BIGINT) \
-                 WITH (partitions = 3, replicas = 1)";
+                 WITH (partitions = 3, replicas = 1, everywhere = true)";
     let stream = "CREATE STREAM s (n BIGINT) PARTITION BY (n) WITH (partitions = 3, replicas = 1)";
     run(&client, &[table, stream, INSERT, "DELETE FROM s"]).await?;
     run(&client, &DATAFLOWS).await?;

@@ -27,6 +27,16 @@ async fn no_statement_discards_history_silently() -> Result<()> {
 }
 
 #[tokio::test]
+async fn readers_keep_their_history_when_a_contained_view_gains_columns() -> Result<()> {
+    run(&["unittest", "retention.test_extended_inputs"]).await
+}
+
+#[tokio::test]
+async fn collected_values_are_erased_and_limited() -> Result<()> {
+    run(&["unittest", "retention.test_collected_values"]).await
+}
+
+#[tokio::test]
 async fn watermarks_free_state_and_close_windows() -> Result<()> {
     run(&["unittest", "retention.test_watermarks", "retention.test_final_windows"]).await
 }

@@ -12,7 +12,7 @@ use cluster_e2e::client::{Client, Subscription};
 use cluster_e2e::cluster::Cluster;
 use tonic::{Code, Status};
 
-use crate::steps::{WAIT_MAX, assert_once_available, assert_refused, number, run};
+use crate::steps::{WAIT_MAX, assert_once_available, number, run};
 
 const QUERY: &str = "SELECT id, label, amount FROM orders JOIN customers ON id = customer";
 
@@ -57,11 +57,11 @@ async fn each_node_stores_its_share_of_a_join_and_any_node_reads_all_of_it() -> 
     let lookup = LookupRequest { view: "v".into(), keys, limit: 4, ..LookupRequest::default() };
     let (rows, _) = client.lookup(lookup).await?;
     assert_eq!(Vec::from_iter(rows.iter().map(|row| row["id"].as_i64())), [3, 3, 3, 4].map(Some));
-    assert_refused(&client, "CREATE INDEX ON v (amount)", "has no indexes").await;
     let total = "CREATE MATERIALIZED VIEW t WITH (shards = 2) AS SELECT count(*) FROM orders";
-    assert_refused(&client, total, "shards need a key").await;
+    run(&client, &["CREATE INDEX ON v (amount)", total]).await?;
+    assert_eq!(number(&client, "TABLE t").await?, 3_000);
 
-    // Another node builds the lost shard from the streams.
+    // The only copy of a shard is lost, so the view is built again from the streams.
     cluster.wait_replicated(WAIT_MAX).await?;
     cluster.kill(2).await?;
     assert_once_available(&client, "SELECT count(*) FROM v", 3_000).await?;
@@ -159,4 +159,19 @@ async fn follow_seats(has_log: bool) -> Result<()> {
     let status = seating.follow(102).await.unwrap_err();
     assert!(status.message().contains("was dropped or replaced"), "{status}");
     Ok(())
+}
+
+#[tokio::test]
+async fn stages_keep_their_rows_for_any_number_of_shards() -> Result<()> {
+    crate::transactions::run(&["unittest", "shards.test_stages"]).await
+}
+
+#[tokio::test]
+async fn nodes_shards_and_partitions_change_under_load() -> Result<()> {
+    crate::transactions::run(&["unittest", "shards.test_moves", "shards.test_size"]).await
+}
+
+#[tokio::test]
+async fn tpc_h_in_ten_shards_equals_duckdb() -> Result<()> {
+    crate::transactions::run(&["unittest", "shards.test_tpch"]).await
 }

@@ -101,3 +101,13 @@ async fn every_read_balances_under_faults() -> Result<()> {
 async fn every_read_of_remote_partitions_balances_under_faults() -> Result<()> {
     run_bank("1", extent("500", "10000")).await
 }
+
+#[tokio::test]
+async fn sequences_constraints_and_migrations_behave_as_in_postgresql() -> Result<()> {
+    run(&["unittest", "constraints.test_statements"]).await
+}
+
+#[tokio::test]
+async fn constraints_hold_for_every_writer_and_under_kills() -> Result<()> {
+    run(&["unittest", "constraints.test_enforcement"]).await
+}

@@ -34,7 +34,8 @@ async fn a_new_node_is_ready_once_it_has_its_views_and_events_then_wake_them() -
 #[tokio::test(flavor = "multi_thread")]
 async fn a_table_with_an_unavailable_partition_does_not_keep_a_node_unready() -> Result<()> {
     let mut cluster = Cluster::start_on_loopback(3, &[]).await?;
-    let table = "CREATE TABLE t (id BIGINT PRIMARY KEY) WITH (partitions = 3, replicas = 1)";
+    let table = "CREATE TABLE t (id BIGINT PRIMARY KEY) \
+                 WITH (partitions = 3, replicas = 1, everywhere = true)";
     run(&cluster.client(0).await?, &[table]).await?;
     cluster.kill(0).await?;
     cluster.kill(2).await?;

@@ -1,0 +1,1 @@
+"""Sequences, constraints, and the statements of migrations."""

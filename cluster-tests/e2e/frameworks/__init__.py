@@ -1,0 +1,1 @@
+"""Application frameworks and schema tools, run as real programs against a node."""

@@ -1,0 +1,1 @@
+"""Views whose shards exchange rows."""

@@ -1,0 +1,264 @@
+"""Point plans give what the planner gives, and a counter shows which of the two has run.
+
+Two schemas get the same statements. The session of one has `alluvium.plan_cache` off.
+"""
+
+import itertools
+import re
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+
+import psycopg
+from federation import case
+from federation.servers import Node, until
+from partitions.case import metric
+from transactions.cluster import started
+
+PASSWORD = "a long password"
+TOKEN = "00000000-0000-0000-0000-00000000000"
+OBJECTS = [
+    """CREATE TABLE t (note TEXT, id INT, kind TEXT, a INT NOT NULL CHECK (a <> 13),
+        b INT DEFAULT 7, g INT GENERATED ALWAYS AS (a / 2) STORED, PRIMARY KEY (kind, id))
+        WITH (partitions = 2)""",
+    "CREATE INDEX ON t (a DESC, id)",
+    "CREATE TABLE users (id SERIAL PRIMARY KEY, token UUID UNIQUE) WITH (partitions = 1)",
+    "CREATE STREAM events (id INT, token UUID) WITH (partitions = 1)",
+    "CREATE MATERIALIZED VIEW flow AS SELECT id, kind, 100 / a AS share FROM t",
+    """CREATE MATERIALIZED VIEW fold AS
+        SELECT id, token, count(*) AS n FROM events GROUP BY id, token""",
+]
+KEYS = [(1,), (2,), (99,), (None,), (2**40,)]
+INSERT = "INSERT INTO t (id, kind, a) VALUES (%s, 'x', %s)"
+UPSERT = f"{INSERT} ON CONFLICT (id, kind) DO UPDATE SET"
+BY_KEY = "WHERE id = %s AND kind = 'x'"
+SELECT = f"SELECT * FROM t {BY_KEY}"
+#: Statements that have a point plan, each with the values of its runs.
+TABLE = [
+    (f"DELETE FROM t {BY_KEY} RETURNING *", [(1,), (2,), (3,), (4,), (5,)]),
+    (INSERT, [(1, 1), (2, 2**31 - 1), (3, 0), (3, 1), (4, 13), (4, None)]),
+    (f"{INSERT} ON CONFLICT DO NOTHING RETURNING id, b", [(1, 5), (4, 5), (4, 6)]),
+    (
+        f"{UPSERT} id = excluded.id, a = t.a + excluded.a, b = excluded.g, note = 'n' RETURNING *",
+        [(1, 1), (5, 8), (5, 4), (5, 1), (2, 1)],
+    ),
+    (f"UPDATE t SET a = a - %s, b = a {BY_KEY}", [(1, 1), (2, 4), (1, 99), (-1, 2), (-1, 5)]),
+    (SELECT, KEYS),
+    (f"SELECT u.* FROM t u {BY_KEY} ORDER BY u.id LIMIT %s", [(1, 1), (2, 21), (1, 0)]),
+]
+RANGES = [
+    ("SELECT id, a FROM t WHERE kind = %s ORDER BY id LIMIT 3", [("y",), ("x",), ("it's",)]),
+    ("SELECT id, g FROM t ORDER BY a DESC, id LIMIT %s", [(1,), (2,), (10,)]),
+    ("SELECT id FROM t WHERE a = %s", [(1,), (12,), (-1,)]),
+]
+VIEW = ("SELECT share, kind AS k FROM flow WHERE id = %s", KEYS)
+OTHERS = [
+    VIEW,
+    ("INSERT INTO users (token) VALUES (%s) RETURNING id", [(TOKEN + it,) for it in "abbCdz"]),
+    ("SELECT * FROM users WHERE token = %s", [(TOKEN + it,) for it in "acB0"]),
+    ("INSERT INTO events VALUES (%s, %s)", [(1, TOKEN + "a"), (2, TOKEN + "b"), (2, TOKEN + "B")]),
+    ("SELECT n FROM fold WHERE id = %s", KEYS),
+]
+#: Similar statements that have none.
+PLANNED = [
+    (f"{SELECT} AND a = 1", KEYS[:2]),
+    (f"{SELECT} LIMIT 1 OFFSET 1", KEYS[:2]),
+    (f"{SELECT} FOR UPDATE", KEYS[:2]),
+    ("SELECT a AS id FROM t WHERE kind = 'x' ORDER BY id LIMIT %s", KEYS[:2]),
+    ("SELECT id FROM t ORDER BY a DESC NULLS LAST, id LIMIT %s", KEYS[:2]),
+    ("SELECT DISTINCT kind FROM flow WHERE id = %s", KEYS[:2]),
+    (f"{UPSERT} a = 2 WHERE t.a = 1", [(1, 1), (5, 1)]),
+    (f"{UPSERT} a = a + 1", [(6, 1), (6, 1)]),
+    (f"{UPSERT} a = other.a", [(7, 1), (7, 1)]),
+]
+
+
+class Session:
+    def __init__(self, connection, schema):
+        self.connection = connection
+        self.schema = schema
+        self.notices = []
+        connection.add_notice_handler(lambda notice: self.notices.append(notice.message_primary))
+
+    def outcome(self, text, values, is_prepared):
+        """Returns all that the client learns from a statement, without the name of the schema."""
+        self.notices.clear()
+        cursor = (psycopg.Cursor if is_prepared else psycopg.ClientCursor)(self.connection)
+        try:
+            cursor.execute(text, values, prepare=is_prepared)
+            columns = [(column.name, column.type_code) for column in cursor.description or []]
+            found = [cursor.statusmessage, columns, cursor.fetchall() if columns else None]
+        except psycopg.Error as error:
+            found = [error.sqlstate, error.diag.message_primary]
+        return re.sub(rf"\b{self.schema}\b", "", repr([*found, self.notices]))
+
+
+class PointPlans(case.Case):
+    def start(self, count, *objects):
+        secret = self.directory() / "password"
+        secret.write_text(PASSWORD)
+        flags = ["--auth=required", f"--admin-password-file={secret}"]
+        nodes = [Node(*flags, user="admin", password=PASSWORD) for _ in range(count)]
+        self.nodes = self.enterContext(started(nodes))
+        self.node = nodes[-1]
+        self.node.sql(
+            f"CREATE SCHEMA fast; CREATE SCHEMA slow; CREATE USER ann PASSWORD '{PASSWORD}'"
+        )
+        self.sessions = self.connect("admin")
+        self.define(*objects)
+
+    def connect(self, user):
+        sessions = []
+        for schema, caches in [("fast", "on"), ("slow", "off")]:
+            options = f"-c search_path={schema} -c alluvium.plan_cache={caches}"
+            connection = self.enterContext(self.node.connect(user=user, options=options))
+            sessions.append(Session(connection, schema))
+        return sessions
+
+    def define(self, *statements):
+        """Runs statements in other sessions, so that the driver keeps what it has prepared."""
+        for schema, statement in itertools.product(["fast", "slow"], statements):
+            self.node.sql(statement, options=f"-c search_path={schema}")
+
+    @contextmanager
+    def transaction(self):
+        with ExitStack() as stack:
+            for session in self.sessions:
+                stack.enter_context(session.connection.transaction())
+            yield
+
+    def count(self):
+        return metric(self.node, "point_statements_total")
+
+    def compare(self, text, runs, is_prepared=True):
+        """Returns the number of runs that a point plan has completed."""
+        fast, slow = self.sessions
+        before = self.count()
+        expected = [slow.outcome(text, values, is_prepared) for values in runs]
+        self.assertEqual(self.count(), before, text)
+        for values, planned in zip(runs, expected, strict=True):
+            self.assertEqual(fast.outcome(text, values, is_prepared), planned, (text, values))
+        return self.count() - before
+
+    def check(self, statements, is_prepared=True, has_plan=True):
+        for text, runs in statements:
+            # A plan expires with any change of the catalog, and an index may still be incomplete.
+            counts = (self.compare(text, runs, is_prepared) for _ in range(5 if has_plan else 1))
+            self.assertEqual(any(counts), has_plan, text)
+        self.compare("SELECT * FROM t ORDER BY kind, id", [()], is_prepared=False)
+
+    def check_statements(self):
+        # These rows make a range that is too long for a point plan.
+        self.define("""INSERT INTO t (id, kind, a)
+            SELECT n, 'y', -1 FROM generate_series(101, 300) AS s (n)""")
+        for is_prepared in (True, False):
+            self.define("DELETE FROM users")
+            self.check([*TABLE, *RANGES, *OTHERS], is_prepared)
+            self.compare(
+                "SELECT n FROM fold WHERE token = %s", [(TOKEN + it,) for it in "aB"], is_prepared
+            )
+
+        # A table shows the transaction's own writes, and a view warns that it lacks them.
+        with self.transaction():
+            self.check([(f"{UPSERT} a = t.a + 50", [(1, 1), (8, 1), (8, 1)]), (SELECT, KEYS), VIEW])
+            self.check(RANGES, has_plan=False)
+
+    def check_schema_changes(self):
+        self.check([(SELECT, KEYS), VIEW])
+        self.define(
+            "CREATE OR REPLACE MATERIALIZED VIEW flow AS SELECT id, kind, b AS share FROM t",
+            "ALTER TABLE t ADD COLUMN tier INT DEFAULT 3",
+            "ALTER TABLE t ALTER COLUMN b SET DEFAULT 9",
+        )
+        for schema in ("fast", "slow"):
+            query = f"SELECT share FROM {schema}.flow WHERE id = 101"
+            until(lambda query=query: self.node.sql(query) == [(7,)])
+        self.compare(SELECT, KEYS)
+        self.check([VIEW, *RANGES, (TABLE[2][0], [(20, 1), (21, 1)])])
+        self.sessions = self.connect("admin")
+        self.check(TABLE)
+
+    def check_access(self):
+        self.sessions = self.connect("ann")
+        statements = [(text, runs[:3]) for text, runs in [*TABLE[:6], RANGES[1], VIEW]]
+        self.define(
+            "GRANT SELECT, INSERT, UPDATE, DELETE ON t TO ann", "GRANT SELECT ON flow TO ann"
+        )
+        self.check(statements)
+        self.define(
+            *(f"CREATE POLICY odd ON {name} TO ann USING (id % 2 = 1)" for name in ("t", "flow"))
+        )
+        self.check(statements, has_plan=False)
+        self.define("DROP POLICY odd ON t", "DROP POLICY odd ON flow")
+        self.check(statements)
+        self.define(
+            "REVOKE SELECT, INSERT, UPDATE, DELETE ON t FROM ann", "REVOKE SELECT ON flow FROM ann"
+        )
+        self.check(statements, has_plan=False)
+
+    def check_concurrent_upserts(self):
+        def increment(node):
+            with node.connect(options="-c search_path=fast") as session:
+                for _ in range(10):
+                    upsert = f"{UPSERT} a = t.a + excluded.a RETURNING a"
+                    [(written,)] = session.execute(upsert, (50, 2), prepare=True)
+                    [(read,)] = session.execute(f"SELECT a FROM t {BY_KEY}", (50,), prepare=True)
+                    self.assertLessEqual(written, read)
+
+        with ThreadPoolExecutor(6) as pool:
+            list(pool.map(increment, (self.nodes * 6)[:6]))
+        self.assertEqual(self.node.sql("SELECT sum(a) FROM fast.t WHERE id = 50"), [(120,)])
+
+    def test_one_node(self):
+        self.start(1, *OBJECTS)
+        self.check_statements()
+        self.check(PLANNED, has_plan=False)
+        self.check_schema_changes()
+        self.check_access()
+        self.check_concurrent_upserts()
+
+    def test_three_nodes(self):
+        self.start(3, *OBJECTS)
+        self.check_statements()
+        self.check_schema_changes()
+        self.check_access()
+        self.check_concurrent_upserts()
+
+        # The rows of this table are in slices, most of them on other nodes.
+        sliced = OBJECTS[0].replace("partitions = 2", "partitions = 3, replicas = 1")
+        self.define("DROP MATERIALIZED VIEW flow", "DROP TABLE t", sliced)
+        self.sessions = self.connect("admin")
+        self.check(TABLE)
+        self.compare(*RANGES[0])
+
+    def test_a_plan_follows_its_session(self):
+        self.start(1, OBJECTS[0], OBJECTS[2])
+        self.check([TABLE[1], (SELECT, KEYS)])
+
+        def runs_after_eviction():
+            self.compare(SELECT, KEYS[:2])
+            with self.node.connect() as other:
+                for number in itertools.islice(numbers, 260):
+                    other.execute(f"SELECT 1 AS c{number}")
+            return self.compare(SELECT, [(1,)])
+
+        # The session keeps a plan that the shared cache evicts, unless upkeep changes the catalog.
+        numbers = itertools.count()
+        self.assertTrue(any(runs_after_eviction() for _ in range(5)))
+
+        # A key that a sequence draws is taken, and the statement must not draw another.
+        self.define("INSERT INTO users (id) VALUES (3)")
+        self.check([(OTHERS[1][0], [(TOKEN + it,) for it in "1234"])])
+
+        for change, undo in [
+            ("SET ROLE ann", "RESET ROLE"),
+            ("SET search_path = public", "RESET search_path"),
+            ("SET default_transaction_read_only = on", "RESET default_transaction_read_only"),
+        ]:
+            for statement in (change, undo):
+                for session in self.sessions:
+                    session.connection.execute(statement)
+                self.compare(SELECT, KEYS[:2])
+                self.compare(*TABLE[4])
+        for session in self.sessions:
+            session.connection.execute(OBJECTS[0].replace("CREATE", "CREATE TEMPORARY"))
+        self.check([(SELECT, KEYS)])
