@@ -104,7 +104,9 @@ class Tiering(Case):
                 insert(old[0], count, count + step)
                 until(lambda: all(metric(node, "tier_waiting_bytes") < disk / 10 for node in old))
             count += step
-        self.evicted(old[0], count)
+        # A new replica copies any of the old ones, and reads back whatever that has not evicted.
+        for node in old:
+            self.evicted(node, count)
         self.assertEqual(old[1].sql(f"{TOTALS} ORDER BY 1"), totals(count))
 
         new = [self.limit_disk(self.in_s3(s3, *flags, seed=old[0]), disk) for _ in range(3)]
