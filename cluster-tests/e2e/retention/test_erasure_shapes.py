@@ -98,6 +98,15 @@ class Unbounded(ShapeCase):
         self.add((ANN, 2, 1, 24))
         self.check("SELECT * FROM items WHERE item = 2", (2, 5, 3, ANN, "dan", 0, 1))
 
+    def test_totals_keep_counting_her_after_a_crash(self) -> None:
+        self.start(total=f"{DATAFLOW} SELECT count(*) FROM orders")
+        for count in range(8, 11):
+            self.add((ANN, 2, 1, 24))
+            self.node.sql(ERASE)
+            with killed(self.node):
+                pass
+            self.check("TABLE total", (count,))
+
     def test_a_top_n_takes_each_retained_event_once(self) -> None:
         priced = f"AS SELECT customer, cents, price FROM {PRICED} ORDER BY cents DESC LIMIT 3"
         self.start(*PRICES, best=BEST, priced=priced.format("orders"))

@@ -44,6 +44,7 @@ impl Maintainer<'_> {
     pub fn serve(&self, request: ShardRequest) -> BoxFuture<'_, Result<FragmentOutput, SqlError>> {
         match request {
             ShardRequest::Reach(id, floor) => self.reach_shard(id, floor).boxed(),
+            ShardRequest::Flush(id, floor) => self.flush_shard(id, floor).boxed(),
             ShardRequest::Snapshot(request) => self.serve_snapshot(request),
             ShardRequest::Round(wanted, request) => self.serve_round(wanted, request).boxed(),
             ShardRequest::Hold(id, floor) => self.hold_shard(id, floor).boxed(),
@@ -116,6 +117,11 @@ impl Maintainer<'_> {
             self.host.pin_inputs(&plan, &Freshness::AtLeast(floor.into_iter().collect())).await?;
         self.reach(&view, &plan, &pins).await?;
         Ok(Box::pin(stream::empty()))
+    }
+
+    async fn flush_shard(&self, id: ShardId, floor: Frontiers) -> Result<FragmentOutput, SqlError> {
+        let response = self.reach_shard(id, floor).await?;
+        self.flush(id.view, id.shard).await.map(|()| response)
     }
 
     async fn hold_shard(&self, id: ShardId, floor: Frontiers) -> Result<FragmentOutput, SqlError> {

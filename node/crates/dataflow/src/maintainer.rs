@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use alluvium_core::ids::ViewId;
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
@@ -13,7 +14,7 @@ use futures::future::BoxFuture;
 use tokio::sync::OwnedRwLockReadGuard;
 
 use crate::advance::{Stepper, WriteGuard, is_far_ahead};
-use crate::copies::State;
+use crate::copies::{State, blocking};
 use crate::feed::Updates;
 use crate::host::DataflowHost;
 pub use crate::host::changed;
@@ -90,6 +91,12 @@ impl Maintainer<'_> {
             return Box::pin(self.reach_round(view, shard, &pins)).await;
         }
         self.reach(view, &plan, &pins).await.map(drop)
+    }
+
+    /// Makes the steps that a copy has taken durable.
+    pub async fn flush(&self, view: ViewId, shard: u32) -> Result<(), SqlError> {
+        let store = self.host.copies()?.store(view, shard);
+        blocking(move || store.flush()).await?.map_err(SqlError::unavailable)
     }
 
     /// Does one slice of the work on the indexes of a copy. Returns true if none remains.

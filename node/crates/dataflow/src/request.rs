@@ -3,7 +3,7 @@
 //! Layout, in the notation of [`alluvium_core::codec`]:
 //!
 //! ```text
-//! version u8 = 1 | kind u8 | then, for the kinds 1 to 8:
+//! version u8 = 1 | kind u8 | then, for the kinds 1 to 9:
 //! reach, hold: view u64 | shard u32 | fingerprint u64 | frontiers
 //! advance:     lease u64 | frontiers
 //! scan:        lease u64 | list of (start bytes | end bytes)
@@ -11,6 +11,7 @@
 //! follow:      lease u64
 //! export:      view u64 | shard u32 | fingerprint u64
 //! snapshot:    see `snapshot_request`
+//! flush:       as reach
 //! kind 20:     see `round_request`
 //! frontiers:   list of (stream u64 | list of (partition u32 | next offset u64))
 //! ```
@@ -72,6 +73,8 @@ pub enum ShardRequest {
     Export(ShardId),
     /// Reads without stopping the shard. Needs cluster version 11.
     Snapshot(SnapshotRequest),
+    /// Like `Reach`, and makes the state durable. Needs cluster version 11.
+    Flush(ShardId, Frontiers),
     /// Concerns the rounds of a view with stages. Needs cluster version 11.
     Round(Wanted, RoundRequest),
 }
@@ -110,6 +113,11 @@ impl ShardRequest {
                 writer.u8(7);
                 id.encode(&mut writer);
             }
+            ShardRequest::Flush(id, frontiers) => {
+                writer.u8(9);
+                id.encode(&mut writer);
+                encode_positions(&mut writer, frontiers);
+            }
             ShardRequest::Round(wanted, request) => {
                 writer.u8(20);
                 request.encode(*wanted, &mut writer);
@@ -143,6 +151,7 @@ impl ShardRequest {
             6 => ShardRequest::Follow(reader.u64()?),
             7 => ShardRequest::Export(ShardId::decode(reader)?),
             8 => ShardRequest::Snapshot(SnapshotRequest::decode(reader)?),
+            9 => ShardRequest::Flush(ShardId::decode(reader)?, decode_positions(reader)?),
             20 => {
                 let (wanted, request) = RoundRequest::decode(reader)?;
                 ShardRequest::Round(wanted, request)

@@ -179,6 +179,13 @@ impl Shards {
         try_join_all(self.numbers().map(|shard| self.ask_any(shard, request))).await.map(drop)
     }
 
+    /// Waits until a copy of every shard has durably passed `floor`. A view with stages needs
+    /// [`Shards::flush_rounds`] instead.
+    pub async fn flush(&self, floor: &Frontiers) -> Result<(), SqlError> {
+        let request = |id| ShardRequest::Flush(id, floor.clone());
+        try_join_all(self.numbers().map(|shard| self.ask_any(shard, request))).await.map(drop)
+    }
+
     /// Stops every shard somewhere at or beyond `floor`.
     pub async fn hold(&self, floor: &Frontiers) -> Result<Leases, SqlError> {
         let mut leases = Vec::new();

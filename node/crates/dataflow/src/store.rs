@@ -17,6 +17,11 @@ pub trait StateStore: Stored {
     /// Applies writes atomically. A crash may undo the latest ones, each as a whole.
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError>;
 
+    /// Makes all earlier writes durable, unless the state is only in memory. Blocks.
+    fn flush(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Removes everything.
     fn clear(&self) -> Result<(), StorageError>;
 

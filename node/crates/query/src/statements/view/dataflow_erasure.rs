@@ -118,7 +118,9 @@ pub(crate) async fn plan(
             || effect.plan.effects.contains(&ErasureEffect::Replaced)
             || dataflow.graph.has_horizon();
         if leaves_trace && !found.is_empty() {
-            Box::pin(catch_up(context, view, &dataflow)).await?;
+            if !dataflow.has_stages() {
+                Box::pin(catch_up(context, view, &dataflow)).await?;
+            }
             counted.0.extend(stream.partitions().map(|(it, _)| (it, found.of(it).end())));
         }
         let newest = holds.history(view.id).map_or(0, |history| history.erasures.newest);
@@ -291,17 +293,19 @@ fn columns_read(condition: Option<&Condition>, source: &SchemaRef) -> Vec<usize>
     (0..source.fields().len()).filter(is_read).collect()
 }
 
-/// Advances a copy of each shard of a view over all acknowledged events.
+/// Advances a copy of each shard of a view over all acknowledged events, and flushes it. After a
+/// crash, a copy would otherwise begin before events that are hidden by then.
 async fn catch_up(
     context: &Context,
     view: &View,
     plan: &Arc<DataflowPlan>,
 ) -> Result<(), SqlError> {
     if context.holds_whole(view) {
-        return context.maintainer().catch_up(view, 0).await;
+        context.maintainer().catch_up(view, 0).await?;
+        return context.maintainer().flush(view.id, 0).await;
     }
     let pins = context.pin_sources(plan, &Freshness::Linearizable).await?;
-    context.shards(&Arc::new(view.clone()), plan).reach(&frontiers(plan, &pins)).await
+    context.shards(&Arc::new(view.clone()), plan).flush(&frontiers(plan, &pins)).await
 }
 
 impl Effect {

@@ -83,6 +83,9 @@ fn the_first_version_is_read() {
     let id = ShardId { view: ViewId(3), shard: 0, fingerprint: 77 };
     assert_eq!(ShardRequest::Export(id).encode(), export);
     assert_eq!(ShardRequest::decode(&export), Ok(ShardRequest::Export(id)));
+    let flush = [vec![1, 9], word(3), half(0), word(77), half(0)].concat();
+    assert_eq!(ShardRequest::Flush(id, [].into()).encode(), flush);
+    assert_eq!(ShardRequest::decode(&flush), Ok(ShardRequest::Flush(id, [].into())));
 
     let values: ArrayRef = Arc::new(Int64Array::from(vec![5]));
     let rows = RecordBatch::try_from_iter([("n", values)]).unwrap();
