@@ -37,6 +37,32 @@ class CollectedValues(ShapeCase):
         self.check("TABLE latest", (1, "cy"), (2, "eve"))
         self.check_disk()
 
+    def test_she_leaves_the_documents_of_final_windows(self):
+        calls = {
+            "names": "json_agg(customer ORDER BY cents)",
+            "spaced": "jsonb_agg(customer ORDER BY cents)",
+            "single": "json_agg(DISTINCT customer ORDER BY customer)",
+            "objects": "json_agg(json_build_object('who', customer, 'n', item) ORDER BY cents)",
+            "large": "coalesce(json_agg(customer) FILTER (WHERE cents > 450), '[]')",
+        }
+        query = f"{HORIZON} AS SELECT {START} AS start, {{}} AS found FROM orders GROUP BY 1"
+        self.start(**{name: query.format(call) for name, call in calls.items()})
+        self.erase()
+        self.add(("fay", 2, 999, 24))
+        with killed(self.node):
+            pass
+        final, still_open = ["cy", "bob"], ["eve", "dan", "dan", "fay"]
+        self.check("SELECT found FROM names", (final,), (still_open,))
+        self.check("""SELECT found FROM spaced WHERE found = '["cy","bob"]'::jsonb""", (final,))
+        self.check("SELECT found FROM single", (["bob", "cy"],), (["dan", "eve", "fay"],))
+        self.check(
+            "SELECT found FROM objects",
+            ([{"who": name, "n": 1} for name in final],),
+            ([{"who": name, "n": 2} for name in still_open],),
+        )
+        self.check("SELECT found::json FROM large", (["bob"],), (["fay"],))
+        self.check_disk()
+
     def test_a_group_beyond_the_limit_is_quarantined_until_it_shrinks(self):
         self.start(
             "CREATE TABLE pages (id INT PRIMARY KEY, book INT, body TEXT)",

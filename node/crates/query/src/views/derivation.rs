@@ -106,6 +106,21 @@ pub(crate) fn choices(expr: &Expr) -> Option<Vec<usize>> {
     results.iter().map(|it| it.downcast_ref::<Column>().map(Column::index)).collect()
 }
 
+/// See [`Evaluate::json_column`].
+pub(crate) fn json_column(expr: &Expr) -> Option<usize> {
+    let function = expr.downcast_ref::<ScalarFunctionExpr>().map(ScalarFunctionExpr::name);
+    let is_text_cast = expr.downcast_ref::<CastExpr>().is_some_and(|it| it.cast_type().is_string());
+    let mut operands = expr.downcast_ref::<CaseExpr>().map_or_else(|| expr.children(), results_of);
+    operands.retain(|operand| !collect_columns(operand).is_empty());
+    let [operand] = operands[..] else { return None };
+    match function {
+        Some("to_json" | "to_jsonb") => operand.downcast_ref::<Column>().map(Column::index),
+        Some("coalesce" | "text_as_json" | "text_as_jsonb") => json_column(operand),
+        None if is_text_cast || expr.is::<CaseExpr>() => json_column(operand),
+        _ => None,
+    }
+}
+
 fn results_of(case: &CaseExpr) -> Vec<&Expr> {
     case.when_then_expr().iter().map(|it| &it.1).chain(case.else_expr()).collect()
 }

@@ -1,19 +1,25 @@
-//! Removes an erased key from results that list many keys: arrays, sketches and classifiers.
+//! Removes an erased key from results that list many keys: arrays, JSON arrays, sketches and
+//! classifiers.
 
 use std::cell::Cell;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BinaryArray, BooleanArray, ListArray, StringArray};
+use arrow::array::{
+    ArrayRef, AsArray, BinaryArray, BooleanArray, ListArray, StringArray, StructArray,
+};
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::kernels::zip::zip;
 use arrow::compute::{cast, filter, is_not_null};
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, Fields};
 use arrow::error::ArrowError;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
+use super::erasure_columns::{Trace, Value};
 use super::erasure_keys::Keys;
+use super::erasure_mentions::Share;
 use crate::aggregate::{AggregateCall, Class, StateError};
+use crate::fold::Evaluate;
 
 /// A column in each of whose values several keys occur.
 #[derive(Clone, Debug, PartialEq)]
@@ -28,6 +34,8 @@ pub(super) struct Listing {
 pub(super) enum ListingKind {
     /// The result of `array_agg`.
     Items,
+    /// That result as JSON, which is the result of `json_agg`.
+    JsonItems,
     /// The result of `top_k` or `top_k_merge`.
     Counters,
     /// The result of this call of `top_k_state`.
@@ -48,6 +56,27 @@ struct Classifier<'a> {
 /// The new values of a column, and which of them have changed.
 type Edited = Result<(ArrayRef, BooleanArray), ArrowError>;
 
+impl Trace {
+    /// Returns the value of an expression that converts an array with the key to JSON.
+    pub fn listed_as_json(
+        &self,
+        expression: &dyn Evaluate,
+        known: &mut Vec<Listing>,
+    ) -> Option<Value> {
+        let Value::Shared(origin, Share::Listed(index)) = self.columns[expression.json_column()?]
+        else {
+            return None;
+        };
+        let Listing { kind, form, key_type } = known[index].clone();
+        let can_be_read =
+            key_type.is_string() || key_type.is_integer() || json_wrapper(&key_type).is_some();
+        (kind == ListingKind::Items && can_be_read).then(|| {
+            let listing = Listing { kind: ListingKind::JsonItems, form, key_type };
+            Value::Shared(origin, Share::Listed(listing.index_in(known)))
+        })
+    }
+}
+
 impl Listing {
     /// Returns the index of the listing in `known`, and adds it if it is new. The inputs of a
     /// union must get the same index for equal calls.
@@ -64,6 +93,7 @@ impl Listing {
             ListingKind::Items | ListingKind::Counters => {
                 return self.remove_items(keys, values.as_list());
             }
+            ListingKind::JsonItems => self.edit_json_arrays(keys, values)?,
             ListingKind::Sketch(call) => self.edit_sketches(keys, call, values)?,
             ListingKind::Classes => self.edit_classifiers(keys, values)?,
         };
@@ -84,6 +114,42 @@ impl Listing {
         let items = filter(&items, &Vec::from_iter(erased.iter().map(|it| !it)).into())?;
         let lists = ListArray::try_new(field, OffsetBuffer::from_lengths(lengths), items, nulls)?;
         Ok((Arc::new(lists), Vec::from_iter(each().map(|erased| erased.contains(&true))).into()))
+    }
+
+    /// Returns the JSON arrays that change, and nulls for the others.
+    fn edit_json_arrays(&self, keys: &Keys, values: &ArrayRef) -> Edited {
+        let mut edited = vec![None; values.len()];
+        for (row, json) in cast(values, &DataType::Utf8)?.as_string::<i32>().iter().enumerate() {
+            // A constant in the place of an empty group need not be an array.
+            let json = json.unwrap_or_default();
+            let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) else { continue };
+            let items = Vec::from_iter(items.into_iter().map(RawValue::get));
+            let erased = self.are_erased(keys, &self.read_json_items(&items)?)?;
+            if !erased.contains(&true) {
+                continue;
+            }
+
+            // `jsonb` has a space after each comma, and is compared as a text.
+            let is_spaced = json.get(1 + items[0].len()..).is_some_and(|it| it.starts_with(", "));
+            let kept = items.iter().zip(erased).filter(|(_, is_erased)| !is_erased);
+            let kept = Vec::from_iter(kept.map(|(item, _)| *item));
+            edited[row] = Some(format!("[{}]", kept.join(if is_spaced { ", " } else { "," })));
+        }
+        let edited = StringArray::from(edited);
+        let changed = is_not_null(&edited)?;
+        Ok((Arc::new(edited), changed))
+    }
+
+    /// Returns the values that were converted to these items of a JSON array.
+    fn read_json_items(&self, items: &[&str]) -> Result<ArrayRef, ArrowError> {
+        if let Some(fields) = json_wrapper(&self.key_type) {
+            let texts = cast(&StringArray::from(items.to_vec()), fields[0].data_type())?;
+            return Ok(Arc::new(StructArray::try_new(fields.clone(), vec![texts], None)?));
+        }
+        let scalars = items.iter().map(|&item| {
+            serde_json::from_str::<Option<String>>(item).unwrap_or_else(|_| Some(item.to_owned()))
+        });
+        Ok(Arc::new(StringArray::from_iter(scalars)))
     }
 
     /// Returns the sketches that change, and nulls for the others.
@@ -137,6 +203,13 @@ impl Listing {
         }
         Ok((Arc::new(StringArray::from(edited)), changed.into()))
     }
+}
+
+/// Returns the fields of the struct in which `json_agg` wraps each value, if this is that type.
+/// No other struct has a field without a name.
+fn json_wrapper(data_type: &DataType) -> Option<&Fields> {
+    let DataType::Struct(fields) = data_type else { return None };
+    matches!(&fields[..], [field] if field.name().is_empty()).then_some(fields)
 }
 
 fn malformed(error: impl std::fmt::Display) -> ArrowError {

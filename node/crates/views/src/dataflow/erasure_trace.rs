@@ -238,12 +238,10 @@ impl<'a> Tracer<'a> {
             Operator::Project(columns) => {
                 let schema = &self.graph.nodes[node.inputs[0]].schema;
                 input.with(columns.iter().zip(fields).map(|(it, field)| {
-                    input.value_of(
-                        &**it,
-                        schema,
-                        is_measurement(field.data_type()),
-                        &mut self.plan.forms,
-                    )
+                    let is_measurement = is_measurement(field.data_type());
+                    input.listed_as_json(&**it, &mut self.plan.listings).unwrap_or_else(|| {
+                        input.value_of(&**it, schema, is_measurement, &mut self.plan.forms)
+                    })
                 }))
             }
             Operator::Unnest(unnest) => {

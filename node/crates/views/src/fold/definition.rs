@@ -57,6 +57,11 @@ pub trait Evaluate: Send + Sync + Debug {
         None
     }
 
+    /// Returns an input column, if the value is known to be its conversion to JSON or a constant.
+    fn json_column(&self) -> Option<usize> {
+        None
+    }
+
     /// Returns the number of terms, if the expression is known to be an `AND` of terms that each
     /// compare a column with a constant by `=`.
     fn equality_count(&self) -> Option<usize> {

@@ -34,7 +34,7 @@ use datafusion::physical_expr::{PhysicalExpr, expressions};
 use super::aggregate_calls::{Call, call_of, grouping_sets_refusal};
 use super::flatten::flatten;
 use crate::views::components::components;
-use crate::views::derivation::{choices, derivation, is_injective};
+use crate::views::derivation::{choices, derivation, is_injective, json_column};
 use crate::views::evaluate_error;
 use crate::views::placeholder::stream_of;
 use crate::views::validation;
@@ -122,6 +122,10 @@ impl Evaluate for Physical {
 
     fn choices(&self) -> Option<Vec<usize>> {
         choices(&self.0)
+    }
+
+    fn json_column(&self) -> Option<usize> {
+        json_column(&self.0)
     }
 
     fn equality_count(&self) -> Option<usize> {
