@@ -3,6 +3,7 @@
 import itertools
 import os
 import shutil
+import tempfile
 import time
 
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
@@ -59,6 +60,20 @@ class Mirror(Case):
 
         stop = self.background(send)
         return lambda: (stop(), self.assertEqual(producer.flush(60), 0))
+
+    def test_remote_storage_needs_a_tier(self):
+        options = "(topic_settings = 'remote.storage.enable=true')"
+        create = f"CREATE STREAM tiered ({RAW}) WITH {options}"
+        self.assertIn("--tier-url", self.new.error(create))
+
+        folder = self.enterContext(tempfile.TemporaryDirectory())
+        old = self.enterContext(Broker(f"--tier-url=file://{folder}"))
+        old.sql(create)
+        self.new.sql(server(old.kafka, "lake"))
+        _, notices = self.new.noticed(mirror("tiered", "tiered", "lake"))
+        self.assertIn("not copied: remote.storage.enable", notices)
+        self.new.sql("DROP SOURCE tiered")
+        self.assertIn("--tier-url", self.new.error(f"ALTER STREAM tiered SET {options}"))
 
     def test_a_group_switches_under_load_and_the_sink_leads_back(self):
         nodes, numbers, seen = self.three_brokers(ALLOW), itertools.count(), []

@@ -39,6 +39,15 @@ impl TopicOptions {
         self.settings.get(name).is_some_and(|stored| stored == value)
     }
 
+    /// Returns why a node without tiered storage refuses these settings. A topic that had asked for
+    /// it `before` can still be altered.
+    #[must_use]
+    pub fn refusal_without_tier(&self, before: Option<&TopicOptions>) -> Option<&'static str> {
+        let asks = |topic: &TopicOptions| topic.has("remote.storage.enable", "true");
+        (asks(self) && !before.is_some_and(asks))
+            .then_some("remote.storage.enable cannot be true; start the nodes with --tier-url")
+    }
+
     /// Returns true if only the last record of each key has to stay.
     #[must_use]
     pub fn is_compacted(&self) -> bool {

@@ -16,6 +16,11 @@ use super::{Freshness, HostError, RemotePartition, Workers};
 /// Access to the events of streams: snapshots for scans, replica locations and appends.
 #[async_trait]
 pub trait StreamHost: Send + Sync {
+    /// Returns true if this node has tiered storage.
+    fn has_tier(&self) -> bool {
+        false
+    }
+
     /// Pins a consistent snapshot of every partition of a stream. The pinned events neither change
     /// nor disappear while the pins exist.
     async fn pin(

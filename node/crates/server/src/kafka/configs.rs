@@ -78,9 +78,9 @@ impl Settings {
 
     /// Refuses tiered storage if the node has none, unless the topic had asked for it `before`.
     pub fn check_storage(&self, topics: &Topics, before: &Settings) -> Result<()> {
-        let asks = |settings: &Settings| settings.0.has("remote.storage.enable", "true");
-        if asks(self) && !asks(before) && topics.node().tier.is_none() {
-            let reason = "remote.storage.enable cannot be true; start the nodes with --tier-url";
+        if topics.node().tier.is_none()
+            && let Some(reason) = self.0.refusal_without_tier(Some(&before.0))
+        {
             return Err(Refusal::new(Code::InvalidConfig, reason));
         }
         Ok(())

@@ -25,6 +25,10 @@ use crate::read::{cut, pin};
 
 #[async_trait]
 impl StreamHost for NodeHost {
+    fn has_tier(&self) -> bool {
+        self.tier.is_some()
+    }
+
     async fn pin(
         &self,
         stream: &Stream,

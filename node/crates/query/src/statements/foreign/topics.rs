@@ -125,6 +125,12 @@ async fn copied_options(
             Err(_) => notices.push(format!("the setting {setting}={value} was not copied")),
         }
     }
+    if !context.host.has_tier()
+        && let Some(reason) = topic.refusal_without_tier(None)
+    {
+        topic.settings.remove("remote.storage.enable");
+        notices.push(format!("a setting was not copied: {reason}"));
+    }
     let options = topic_settings::options(&topic).join(", ");
     let (streams, views) = context.host.catalogs();
     if resolve(&streams, |view| views.contains_key(view), &name).is_some() {

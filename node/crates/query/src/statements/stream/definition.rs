@@ -23,6 +23,12 @@ pub(crate) async fn prepare_definition(
     if let Some(conflict) = definition.settings_conflict() {
         return Err(SqlError::invalid(conflict));
     }
+    let former = before.map(|before| before.schema.topic());
+    if !context.host.has_tier()
+        && let Some(reason) = definition.schema.topic().refusal_without_tier(former)
+    {
+        return Err(SqlError::invalid(reason));
+    }
     let table = definition.schema.input().dead_letters.as_ref();
     let known = before.and_then(|before| before.schema.input().dead_letters.as_ref());
     match table.filter(|_| table != known) {
