@@ -24,12 +24,13 @@ const FAMILIES: [&str; 7] = ["bit_and", "bit_or", "corr", "covar", "regr_", "std
 /// The retractions in a row after which the pass from the end is worth its higher cost for a row.
 const RETRACTIONS_MAX: usize = 32;
 
-/// Replaces the aggregate of a frame whose start moves.
+/// Replaces the aggregate of a frame whose start moves. A bitwise one is replaced in any frame,
+/// because DataFusion would reverse the frame to share the sort of another window.
 pub fn rewrite(mut expr: Expr) -> Transformed<Expr> {
     let Expr::WindowFunction(call) = &mut expr else { return Transformed::no(expr) };
     let is_bounded = !call.params.window_frame.start_bound.is_unbounded();
     if let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
-        && is_bounded
+        && (is_bounded || matches!(function.name(), "bit_and" | "bit_or"))
         && FAMILIES.iter().any(|family| function.name().starts_with(family))
     {
         *function = recomputed(function);
@@ -65,6 +66,13 @@ impl AggregateUDFImpl for Recomputed {
     }
 
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        self.0.accumulator(args)
+    }
+
+    fn create_sliding_accumulator(
+        &self,
+        args: AccumulatorArgs<'_>,
+    ) -> Result<Box<dyn Accumulator>> {
         Ok(Box::new(Frame {
             function: Arc::clone(&self.0),
             result: args.return_field,
