@@ -13,7 +13,7 @@ use alluvium_core::time::Time;
 use alluvium_core::view::ViewCatalog;
 use alluvium_formats::sql::ddl::{locality_text, retention_text, unknown_fields_text};
 use alluvium_formats::suggest;
-use alluvium_sql::error::SqlError;
+use alluvium_sql::error::{SqlError, type_names};
 use arrow::array::{
     ArrayRef, BooleanArray, Int32Array, Int64Array, ListBuilder, RecordBatch, StringArray,
     StringBuilder, TimestampMicrosecondArray,
@@ -404,7 +404,7 @@ fn quarantine(rows: &[QuarantineRow]) -> Result<RecordBatch, SqlError> {
         .add("stream", text(rows.iter().map(|row| row.stream.clone())))
         .add("partition", partition(rows.iter().map(|row| row.partition)))
         .add("offset", big(rows.iter().map(|row| to_i64(row.offset))))
-        .add("reason", text(rows.iter().map(|row| row.reason.clone())))
+        .add("reason", text(rows.iter().map(|row| type_names::in_sql(&row.reason))))
         .add("event", text(rows.iter().map(|row| row.event.clone())))
         .build()
 }
