@@ -98,7 +98,13 @@ def _restore(stack: ExitStack, nodes: list[Node], flags: list[str], folder: str)
 
 
 def run(
-    events: int, rate: int, retention: int, node_count: int, memory: str, views: list[str]
+    events: int,
+    rate: int,
+    retention: int,
+    node_count: int,
+    memory: str,
+    views: list[str],
+    added_nodes: int = 0,
 ) -> list[str]:
     """Returns the ratios that are too high. A wrong result ends the run."""
     flags = [f"--memory-bytes={memory}", f"--query-timeout={LONG_SECONDS}s"]
@@ -116,6 +122,10 @@ def run(
         failures = _report(quarters[1], quarters[3])
         _compare(nodes, auctions, "after the load")
 
+        if added_nodes:
+            for number in range(node_count, node_count + added_nodes):
+                nodes.append(stack.enter_context(Node(f"--name=n{number}", *flags, seed=nodes[0])))
+            until(partial(until_redundant, nodes), LONG_SECONDS)
         _replace_in_turn(stack, nodes, flags)
         _compare_and_continue(nodes, auctions, rate, "after every node was replaced")
 
@@ -130,6 +140,7 @@ def main() -> None:
     parser.add_argument("--rate", type=int, default=10_000, help="events a second, at most")
     parser.add_argument("--retention", type=int, default=60, help="seconds; a window has 10")
     parser.add_argument("--nodes", type=int, default=3, dest="node_count")
+    parser.add_argument("--added-nodes", type=int, default=0, help="that join after the load")
     parser.add_argument("--memory", default="512MB", help="of each node")
     parser.add_argument("--views", nargs="+", choices=VIEWS, default=VIEWS)
     if failures := run(**vars(parser.parse_args())):
