@@ -1,5 +1,5 @@
 //! Reads rows from CSV, JSON, plain text, Parquet and Arrow IPC, optionally compressed with gzip or
-//! zstd. docs/FILES.md describes what is accepted.
+//! zstd. docs/LOADING.md describes what is accepted.
 //!
 //! A [`Reader`] opens a [`Source`] and detects whatever the [`ReadOptions`] leave open. It returns
 //! the content without a schema for inference, or [`Chunks`] of rows for a stream. The same file

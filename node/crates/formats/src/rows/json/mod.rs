@@ -1,7 +1,7 @@
 //! Decodes rows from JSON objects: newline-delimited, concatenated, or in one array.
 //!
 //! The decoder makes one pass and writes each value directly into its column. The column type
-//! determines which values are accepted; see `docs/VALUES.md`.
+//! determines which values are accepted; see `docs/LOADING.md`.
 //!
 //! A missing key is equivalent to `null`, and [`Names`](super::Names) matches keys to columns.
 //! Duplicate keys are rejected, and so are unknown ones unless the stream ignores them.
