@@ -160,3 +160,13 @@ class Messages(unittest.TestCase):
             for message in [*errors, notice]:
                 with self.subTest(message):
                     self.assertNotRegex(message, UNCLEAR_WORDS)
+
+    def test_the_reason_for_a_quarantined_row_names_types_in_sql(self):
+        with Node() as node:
+            node.sql("CREATE STREAM large (id INT, n BIGINT)")
+            node.sql("""CREATE MATERIALIZED VIEW sums AS
+                SELECT sum(n) OVER (ORDER BY id ROWS 2 PRECEDING EXCLUDE CURRENT ROW) FROM large""")
+            node.sql(f"INSERT INTO large VALUES (1, {2**62}), (2, {2**62}), (3, 1)")
+            self.assertCountEqual(node.sql("TABLE sums"), [(None,), (2**62,)])
+            [(reason,)] = node.sql("SELECT reason FROM system.quarantine")
+            self.assertIn("out of range BIGINT", reason)
