@@ -75,6 +75,12 @@ class Mirror(Case):
         self.new.sql("DROP SOURCE tiered")
         self.assertIn("--tier-url", self.new.error(f"ALTER STREAM tiered SET {options}"))
 
+        produce(old.kafka, "tiered", ["kept"])
+        backups = self.enterContext(tempfile.TemporaryDirectory())
+        old.run("backup", "create", backups)
+        self.new.run("backup", "restore", backups, "--stream=tiered", "--as=untiered")
+        self.assertEqual(self.new.sql("SELECT value FROM untiered"), [(b"kept",)])
+
     def test_a_group_switches_under_load_and_the_sink_leads_back(self):
         nodes, numbers, seen = self.three_brokers(ALLOW), itertools.count(), []
         self.old.sql(f"CREATE STREAM o ({RAW}) WITH (partitions = 4, topic = 'Shop.orders')")

@@ -1,6 +1,6 @@
 //! Frees the definition of one restored stream from the other objects of its backup.
 
-use alluvium_core::schema::Identity;
+use alluvium_core::schema::{Identity, InvalidSchema, StreamSchema};
 use alluvium_core::sequence::{Sequence, SequenceOptions, Sequences, call};
 use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::sql::ddl;
@@ -40,4 +40,15 @@ pub(super) fn detach(definition: &mut StreamDefinition, sequences: &Sequences) -
         ));
     }
     statements
+}
+
+/// Removes a request for remote storage. That is the default in a cluster with tiered storage, and
+/// any other would refuse it.
+pub(super) fn detach_from_tier(schema: StreamSchema) -> Result<StreamSchema, InvalidSchema> {
+    let mut topic = schema.topic().clone();
+    if !topic.has("remote.storage.enable", "true") {
+        return Ok(schema);
+    }
+    topic.settings.remove("remote.storage.enable");
+    schema.with_topic(topic)
 }

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::RestoreArgs;
-use super::detach::detach;
+use super::detach::{detach, detach_from_tier};
 use super::folder::Folder;
 use super::manifest::{FileEntry, Manifest, StreamEntry};
 use crate::error::{CliError, say_notice};
@@ -74,6 +74,8 @@ pub async fn restore(args: &RestoreArgs, name: &str, decode: Decode) -> Result<M
         // The original may still have the topic.
         definition.schema.forget_topic_name();
     }
+    definition.schema =
+        detach_from_tier(definition.schema).map_err(|error| CliError::Failed(error.to_string()))?;
     let sequences = detach(&mut definition, catalog.sequences());
     let client = args.connect.connect().await?;
     let hash = |name: &str| format!("{:08x}", crc32fast::hash(name.as_bytes()));
