@@ -41,7 +41,10 @@ function show() {
     if (item.id === `nav-${page}`) item.setAttribute("aria-current", "page");
     else item.removeAttribute("aria-current");
   }
-  nav.querySelector("[aria-current]")?.scrollIntoView({ block: "nearest", inline: "nearest" });
+  // In Chromium, scrollIntoView would also make the first Tab pass over the skip link.
+  const bar = nav.getBoundingClientRect();
+  const current = nav.querySelector("[aria-current]")?.getBoundingClientRect() ?? bar;
+  nav.scrollLeft += Math.min(0, current.left - bar.left) + Math.max(0, current.right - bar.right);
   const body = h("div", { class: `page page-${page}` });
   fill(main, h("h1", {}, title), body);
   let begin = "";
