@@ -44,6 +44,7 @@ class CollectedValues(ShapeCase):
             "single": "json_agg(DISTINCT customer ORDER BY customer)",
             "objects": "json_agg(json_build_object('who', customer, 'n', item) ORDER BY cents)",
             "filled": "coalesce(json_agg(customer ORDER BY cents), '[]')",
+            "large": "coalesce(json_agg(customer) FILTER (WHERE cents > 450), '[]')",
         }
         query = f"{HORIZON} AS SELECT {START} AS start, {{}} AS found FROM orders GROUP BY 1"
         self.start(**{name: query.format(call) for name, call in calls.items()})
@@ -61,6 +62,7 @@ class CollectedValues(ShapeCase):
             ([{"who": name, "n": 2} for name in still_open],),
         )
         self.check("SELECT found::json FROM filled", (final,), (still_open,))
+        self.check("SELECT found::json FROM large", (["bob"],), (["fay"],))
         self.check_disk()
 
     def test_a_group_beyond_the_limit_is_quarantined_until_it_shrinks(self):

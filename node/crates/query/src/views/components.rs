@@ -8,7 +8,9 @@ use alluvium_sql::uuid_mark;
 use alluvium_views::fold::{Component, Evaluate, Location, PathStep, Token};
 use arrow::datatypes::{DataType, Schema};
 use datafusion::logical_expr::Operator;
-use datafusion::physical_expr::expressions::{BinaryExpr, CastExpr, Column, Literal, lit};
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, CaseExpr, CastExpr, Column, Literal, lit,
+};
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 use regex::Regex;
@@ -54,6 +56,9 @@ impl Walk<'_> {
     /// Adds the components of a value in its own type.
     fn value(&mut self, expr: &Expr, location: Location) {
         let expr = self.without_text_casts(expr);
+        if let Some(value) = guarded(expr) {
+            return self.value(value, Location { may_vanish: true, ..location });
+        }
         match call(expr) {
             ("json_embedded" | "make_array" | "struct", items) => {
                 self.items(items.iter(), &location)
@@ -273,6 +278,16 @@ fn json_children(expr: &Expr) -> Option<Vec<(PathStep, &Expr)>> {
     let names = BTreeSet::from_iter(members.iter().map(|(name, _)| *name));
     let steps = members.iter().map(|&(name, value)| (PathStep::JsonMember(name.into()), value));
     (names.len() == members.len()).then(|| steps.collect())
+}
+
+/// Returns the value in `CASE WHEN … THEN value END`, which is also the argument of an aggregate
+/// with a `FILTER`.
+fn guarded(expr: &Expr) -> Option<&Expr> {
+    let case = expr.downcast_ref::<CaseExpr>()?;
+    let is_null =
+        |other: &Expr| other.downcast_ref::<Literal>().is_some_and(|it| it.value().is_null());
+    let [(_, value)] = case.when_then_expr() else { return None };
+    case.else_expr().is_none_or(is_null).then_some(value)
 }
 
 fn entered(location: &Location, step: PathStep) -> Location {

@@ -151,6 +151,12 @@ pub(super) enum Guard {
 }
 
 impl ErasurePlan {
+    /// Returns true if each form is a value, such as JSON, in which no key looks like another.
+    #[must_use]
+    pub fn has_exact_forms(&self) -> bool {
+        self.forms.iter().all(|form| matches!(form, Form::Embedded(place) if place.is_exact()))
+    }
+
     /// Returns true if the erasure looks for keys.
     #[must_use]
     pub fn has_tasks(&self) -> bool {

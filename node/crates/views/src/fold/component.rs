@@ -27,7 +27,7 @@ pub struct Location {
     pub path: Vec<PathStep>,
     /// What surrounds the component in the text at the end of the path.
     pub pattern: TextPattern,
-    /// True if a null in another component can make that text null.
+    /// True if a condition, or a null in another component, can make that text null.
     pub may_vanish: bool,
 }
 

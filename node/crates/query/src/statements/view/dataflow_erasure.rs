@@ -394,7 +394,7 @@ impl Effect {
                 ErasureEffect::Values => {
                     format!("view \"{name}\" loses the erased values in its aggregates")
                 }
-                ErasureEffect::Spelled => spelling_notice(name),
+                ErasureEffect::Spelled if !self.plan.has_exact_forms() => spelling_notice(name),
                 ErasureEffect::Replaced => format!(
                     "view \"{name}\" keeps only the best rows or values, so only {} can take the \
                      place of erased ones",
@@ -402,7 +402,8 @@ impl Effect {
                 ),
                 ErasureEffect::Final => format!(
                     "view \"{name}\" cannot compute its final rows again, so those of others keep \
-                     their counts, ranks and matches, with NULL for the erased values"
+                     their counts, ranks and matches; an erased value leaves their lists, and \
+                     becomes NULL elsewhere"
                 ),
                 ErasureEffect::Neighbours => format!(
                     "view \"{name}\" has freed earlier rows, so none takes the place of an erased \
@@ -413,7 +414,7 @@ impl Effect {
                     "view \"{name}\" mixes those rows with others, and keeps those with the same \
                      keys only if they come from tables, constants, aggregates or {events}"
                 ),
-                ErasureEffect::United | ErasureEffect::Stays => continue,
+                ErasureEffect::Spelled | ErasureEffect::United | ErasureEffect::Stays => continue,
             });
         }
         for stream in &self.united {
@@ -427,7 +428,7 @@ impl Effect {
             (Remainder::Events, Some(columns)) => notices.push(counting_notice(name, columns)),
             (Remainder::Exceptions, _) => notices.push(format!(
                 "view \"{name}\" goes on counting such an event only if its row was stored without \
-                 the key, as a NULL in an operand or join key, or a CASE, can cause"
+                 the key, as a NULL in an operand or join key, a CASE or a FILTER can cause"
             )),
             (Remainder::Nothing | Remainder::Events, _) => {}
         }
