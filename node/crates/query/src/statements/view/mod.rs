@@ -32,8 +32,8 @@ use alluvium_core::index::IndexColumn;
 use alluvium_core::meta::version::CONSTANT_VIEWS;
 use alluvium_core::view::{Dialect, OnError, View, ViewCatalog, ViewDefinition};
 use alluvium_formats::sql::ddl::retention_text;
+use alluvium_sql::error::SqlError;
 use alluvium_sql::error::type_names::in_sql;
-use alluvium_sql::error::{SqlError, literals};
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_sql::parser::view::{HistoryLoss, ViewStatement};
 use alluvium_sql::settings::UTC;
@@ -477,7 +477,7 @@ fn check_replaced(
 
 fn explain(rows: &[ExplainRow]) -> Result<RecordBatch, SqlError> {
     Rows::default()
-        .add("operator", text(rows.iter().map(|row| literals::in_sql(&row.operator).into_owned())))
+        .add("operator", text(rows.iter().map(|row| in_sql(&row.operator))))
         .add("how", text(rows.iter().map(|row| row.how.text().into())))
         .add("why", text(rows.iter().map(|row| row.why.clone())))
         .build()
