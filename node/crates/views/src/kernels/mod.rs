@@ -2,6 +2,7 @@
 //! for joins, grouping, distinct counts, decimal arithmetic, string predicates and routing.
 
 pub mod decimal;
+mod dictionary;
 pub mod direct_map;
 pub mod distinct;
 pub mod group_map;

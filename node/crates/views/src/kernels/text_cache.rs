@@ -1,30 +1,19 @@
 //! Caches the results of a predicate over dictionary-encoded strings.
 //!
-//! Segments store strings in dictionaries, and scanned rows point into them. Rows with the same
-//! string therefore have the same *view*: a length and a position in a buffer. The cache stores the
-//! predicate's result per view for as long as rows come from the same buffers. It detects columns
-//! with few repeats after a few batches.
+//! The cache stores the predicate's result for each code of a dictionary, for as long as rows
+//! come from that. It detects columns with few repeats after a few batches.
 //!
 //! Invariant: the result for a row is the predicate's result for its string.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use arrow::array::{Array, ArrayRef, BooleanArray, ByteView, StringViewArray, UInt32Array};
+use arrow::array::{Array, ArrayRef, BooleanArray, StringViewArray, UInt32Array};
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer};
 use arrow::compute::take;
 use arrow::error::ArrowError;
 use parking_lot::Mutex;
 
-/// Strings up to this length are stored inline in their views.
-const INLINE_BYTES_MAX: usize = 12;
-
-/// The minimum distance between two non-inline strings in a dictionary, each of which has a length
-/// prefix.
-const SLOT_BYTES: usize = 16;
-
-/// The maximum buffer size to cache for. Dictionaries are smaller, and a larger cache is not worth
-/// its memory.
-const BUFFER_BYTES_MAX: usize = 4 << 20;
+use super::dictionary::{self, Dictionary};
 
 /// The number of dictionaries to cache in addition to those in use.
 const IDLE_MAX: usize = 8;
@@ -51,18 +40,14 @@ enum Outcome {
 }
 
 /// The mask of the result in a slot.
-const OUTCOME_BITS: u64 = 3;
+const OUTCOME_BITS: u32 = 3;
 
 /// The cached results for one set of buffers.
 #[derive(Debug)]
 struct BufferCache {
-    /// The buffers, retained so that their addresses cannot be reused.
-    buffers: Vec<Buffer>,
-    /// The index of each buffer's first slot.
-    first_slots: Vec<usize>,
-    /// One slot per `SLOT_BYTES` of buffer: a string's length, its offset within the slot, and the
-    /// result.
-    slots: Vec<u64>,
+    dictionary: Dictionary,
+    /// For each code, the tag of its string and the result.
+    slots: Vec<u32>,
 }
 
 /// The outcome of looking up a batch in the cache.
@@ -82,7 +67,7 @@ impl PredicateCache {
         let rows = self.rows.load(Ordering::Relaxed);
         let repeats = rows < TRIAL_ROWS || self.missed_rows.load(Ordering::Relaxed) <= rows / 4;
         let bytes: usize = texts.data_buffers().iter().map(Buffer::len).sum();
-        repeats && bytes <= BUFFER_BYTES_MAX
+        repeats && bytes <= dictionary::BYTES_MAX
     }
 
     /// Returns the predicate's result for each row, and null for null strings. `predicate`
@@ -122,7 +107,7 @@ impl PredicateCache {
 
     fn take(&self, buffers: &[Buffer]) -> BufferCache {
         let mut idle = self.idle.lock();
-        match idle.iter().rposition(|cache| are_same(&cache.buffers, buffers)) {
+        match idle.iter().rposition(|cache| cache.dictionary.is_of(buffers)) {
             Some(place) => idle.remove(place),
             None => BufferCache::new(buffers),
         }
@@ -137,11 +122,6 @@ impl PredicateCache {
     }
 }
 
-/// Returns true if both lists are the same memory, so that equal views denote equal strings.
-pub(crate) fn are_same(these: &[Buffer], those: &[Buffer]) -> bool {
-    these.len() == those.len() && these.iter().zip(those).all(|(one, other)| one.ptr_eq(other))
-}
-
 impl Outcome {
     fn of(answer: Option<bool>) -> Outcome {
         match answer {
@@ -151,7 +131,7 @@ impl Outcome {
         }
     }
 
-    fn from_bits(bits: u64) -> Outcome {
+    fn from_bits(bits: u32) -> Outcome {
         match bits & OUTCOME_BITS {
             0 => Outcome::Unknown,
             1 => Outcome::No,
@@ -164,13 +144,8 @@ impl Outcome {
 impl BufferCache {
     /// Creates an empty cache for these buffers.
     fn new(buffers: &[Buffer]) -> BufferCache {
-        let mut first_slots = Vec::with_capacity(buffers.len());
-        let mut slots = 0;
-        for buffer in buffers {
-            first_slots.push(slots);
-            slots += buffer.len() / SLOT_BYTES + 1;
-        }
-        BufferCache { buffers: buffers.to_vec(), first_slots, slots: vec![0; slots] }
+        let dictionary = Dictionary::new(buffers);
+        BufferCache { slots: vec![0; dictionary.code_count()], dictionary }
     }
 
     fn look_up(&mut self, texts: &StringViewArray) -> Lookup {
@@ -207,7 +182,7 @@ impl BufferCache {
         if let Some((slot, text)) = self.slot(view)
             && self.slots[slot] & !OUTCOME_BITS == text
         {
-            self.slots[slot] = text | outcome as u64;
+            self.slots[slot] = text | outcome as u32;
         }
     }
 
@@ -215,17 +190,10 @@ impl BufferCache {
         self.slot(view).map_or(Outcome::Unknown, |(slot, _)| Outcome::from_bits(self.slots[slot]))
     }
 
-    /// Returns the slot index and tag of a string, or `None` if it is inline.
+    /// Returns the slot index and tag of a string, or `None` if it has no code.
     #[inline]
-    fn slot(&self, view: u128) -> Option<(usize, u64)> {
-        let view = ByteView::from(view);
-        if view.length as usize <= INLINE_BYTES_MAX {
-            return None;
-        }
-        let offset = view.offset as usize;
-        let slot = self.first_slots[view.buffer_index as usize] + offset / SLOT_BYTES;
-        let within = (offset % SLOT_BYTES) as u64;
-        Some((slot, u64::from(view.length) << 8 | within << 2))
+    fn slot(&self, view: u128) -> Option<(usize, u32)> {
+        self.dictionary.code(view).map(|(code, tag)| (code, tag << OUTCOME_BITS.count_ones()))
     }
 }
 
@@ -233,7 +201,7 @@ impl BufferCache {
 mod tests {
     use std::cell::Cell;
 
-    use arrow::array::{AsArray, StringArray};
+    use arrow::array::{AsArray, ByteView, MAX_INLINE_VIEW_LEN, StringArray};
     use arrow::compute::cast;
     use arrow::datatypes::DataType;
 
@@ -279,7 +247,7 @@ mod tests {
         let dictionary = dictionary(&TEXTS);
         let places = (0..1_000_u32).map(|row| (row % 7 != 6).then_some(row % 6)).collect();
         let rows = rows(&dictionary, places);
-        let is_short = |text: &&str| text.len() <= INLINE_BYTES_MAX;
+        let is_short = |text: &&str| text.len() <= MAX_INLINE_VIEW_LEN as usize;
         let short = rows.iter().flatten().filter(is_short).count();
         for long in [4, 0, 0] {
             assert_eq!(results(&texts, &rows), (contain(&rows), short + long));

@@ -1,9 +1,7 @@
-//! Assigns group numbers to string keys, looking them up by Arrow *view* where possible.
+//! Assigns group numbers to string keys without hashing most of the strings.
 //!
-//! A view holds a short string inline and the buffer position of a long one. Segments store strings
-//! in dictionaries, so equal strings usually have equal views, and a lookup compares 16 bytes
-//! without hashing the string. Recent views are held in a direct-mapped cache in front of a hash
-//! table of the strings.
+//! Two caches stand in front of a hash table of the strings. A short string is inline in its Arrow
+//! *view*, which is the key of a direct-mapped cache. A long one is found by its dictionary code.
 //!
 //! Invariant: rows have the same number if and only if they have the same string.
 
@@ -12,8 +10,8 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, MAX_INLINE_VIEW_LEN, StringViewArray};
 use arrow::buffer::Buffer;
 
+use super::dictionary::{self, Dictionary};
 use super::key_set::SCATTER;
-use super::text_cache::are_same;
 use crate::group::GroupTable;
 
 /// Enough slots for a few thousand strings with few collisions, while fitting in a core's L2 cache.
@@ -22,53 +20,67 @@ const SLOT_BITS: u32 = 15;
 /// The key for null. This byte never occurs in UTF-8.
 const NULL: &[u8] = &[0xff];
 
+/// Stands for the number of a string that neither cache has.
+const UNKNOWN: u32 = u32::MAX;
+
+/// The most codes for each row of a batch at which it pays to clear their array.
+const CODES_PER_ROW_MAX: usize = 64;
+
 /// A map from strings to group numbers.
 #[derive(Debug)]
 pub struct TextMap {
     slots: Vec<Slot>,
+    /// The buffers of the last batch.
+    dictionary: Dictionary,
+    /// The rows that have had those buffers.
+    dictionary_rows: usize,
+    /// The tag and the number for each of their codes. It is empty until that pays.
+    codes: Vec<(u32, u32)>,
     table: GroupTable,
-    /// The buffers of the last batch, retained so that their addresses cannot be reused.
-    buffers: Vec<Buffer>,
-    /// The era of inline views, incremented when numbering restarts. It starts at 1, so that empty
-    /// slots never match.
-    short_era: u64,
-    /// The era of non-inline views, also incremented when the buffers change.
-    long_era: u64,
+    /// Grows when numbering restarts. It starts at 1, so that empty slots never match.
+    era: u64,
 }
 
-/// A cached view and its group number, valid only in the era in which it was written.
+/// A short string and its group number, valid only in the era in which it was written.
 #[derive(Clone, Copy, Debug, Default)]
 struct Slot {
-    view: [u64; 2],
+    view: u128,
     era: u64,
     number: u32,
 }
 
 impl Default for TextMap {
     fn default() -> TextMap {
-        let (slots, table) = (vec![Slot::default(); 1 << SLOT_BITS], GroupTable::of_bytes());
-        TextMap { slots, table, buffers: Vec::new(), short_era: 1, long_era: 1 }
+        TextMap {
+            slots: vec![Slot::default(); 1 << SLOT_BITS],
+            dictionary: Dictionary::default(),
+            dictionary_rows: 0,
+            codes: Vec::new(),
+            table: GroupTable::of_bytes(),
+            era: 1,
+        }
     }
 }
 
 impl TextMap {
     /// Replaces the contents of `numbers` with the group number of each row.
     pub fn number(&mut self, texts: &StringViewArray, numbers: &mut Vec<usize>) {
-        if !are_same(&self.buffers, texts.data_buffers()) {
-            self.buffers = texts.data_buffers().to_vec();
-            self.long_era += 1;
-        }
+        self.prepare_codes(texts);
+
+        // This pass changes no cache and calls nothing, so the CPU can overlap the reads of rows.
         numbers.clear();
-        let views = texts.views().iter().enumerate();
-        match texts.nulls() {
-            None => numbers.extend(views.map(|(row, view)| self.number_of(*view, texts, row))),
-            Some(nulls) => numbers.extend(views.zip(nulls).map(|((row, view), is_valid)| {
-                if is_valid {
-                    self.number_of(*view, texts, row)
-                } else {
-                    self.look_up(NULL) as usize
-                }
-            })),
+        numbers.extend(texts.views().iter().map(|view| self.cached(*view) as usize));
+
+        if let Some(nulls) = texts.nulls().filter(|nulls| nulls.null_count() != 0) {
+            let null = self.table.intern_key(NULL) as usize;
+            for row in (!nulls.inner()).set_indices() {
+                numbers[row] = null;
+            }
+        }
+        for (row, number) in numbers.iter_mut().enumerate() {
+            if *number == UNKNOWN as usize {
+                *number = self.learn(texts, row) as usize;
+            }
         }
     }
 
@@ -81,42 +93,77 @@ impl TextMap {
     /// Returns the memory usage in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        size_of_val(self.slots.as_slice()) + self.table.bytes()
+        size_of_val(self.slots.as_slice()) + size_of_val(self.codes.as_slice()) + self.table.bytes()
     }
 
     /// Returns the key of each group and restarts numbering at 0.
     pub fn take(&mut self) -> ArrayRef {
         let table = std::mem::replace(&mut self.table, GroupTable::of_bytes());
-        self.short_era += 1;
-        self.long_era += 1;
+        self.era += 1;
+        self.codes.clear();
+        self.dictionary_rows = 0;
         let texts = (0..).take(table.len()).map(|slot| str::from_utf8(table.key_bytes(slot)).ok());
         Arc::new(texts.collect::<StringViewArray>())
     }
 
-    #[inline]
-    fn number_of(&mut self, view: u128, texts: &StringViewArray, row: usize) -> usize {
-        let era = if view as u32 <= MAX_INLINE_VIEW_LEN { self.short_era } else { self.long_era };
-        let view = [view as u64, (view >> u64::BITS) as u64];
-        let place = slot_of(view);
-        let slot = &self.slots[place];
-        if slot.view == view && slot.era == era {
-            return slot.number as usize;
+    fn prepare_codes(&mut self, texts: &StringViewArray) {
+        let buffers = texts.data_buffers();
+        if !self.dictionary.is_of(buffers) {
+            self.dictionary = Dictionary::new(buffers);
+            self.dictionary_rows = 0;
+            self.codes.clear();
         }
-        let number = self.look_up(texts.value(row).as_bytes());
-        self.slots[place] = Slot { view, era, number };
-        number as usize
+        self.dictionary_rows += texts.len();
+        let count = self.dictionary.code_count();
+        let bytes: usize = buffers.iter().map(Buffer::len).sum();
+        if bytes <= dictionary::BYTES_MAX && count <= CODES_PER_ROW_MAX * self.dictionary_rows {
+            self.codes.resize(count, (0, UNKNOWN));
+        }
     }
 
-    #[inline(never)]
-    fn look_up(&mut self, text: &[u8]) -> u32 {
-        self.table.intern_key(text)
+    /// Returns the number of a string, or [`UNKNOWN`].
+    #[allow(clippy::inline_always, reason = "a call for each row costs as much as the lookup")]
+    #[inline(always)]
+    fn cached(&self, view: u128) -> u32 {
+        if is_inline(view) {
+            let slot = &self.slots[slot_of(view)];
+            return if slot.view == view && slot.era == self.era { slot.number } else { UNKNOWN };
+        }
+        let Some((code, tag)) = self.dictionary.code(view) else { return UNKNOWN };
+        match self.codes.get(code) {
+            Some(&(known, number)) if known == tag => number,
+            _ => UNKNOWN,
+        }
     }
+
+    /// Returns the number of a string that no cache had when its batch began.
+    fn learn(&mut self, texts: &StringViewArray, row: usize) -> u32 {
+        let view = texts.views()[row];
+        let known = self.cached(view);
+        if known != UNKNOWN {
+            return known;
+        }
+        let number = self.table.intern_key(texts.value(row).as_bytes());
+        if is_inline(view) {
+            self.slots[slot_of(view)] = Slot { view, era: self.era, number };
+        } else if let Some((code, tag)) = self.dictionary.code(view)
+            && let Some(entry) = self.codes.get_mut(code)
+        {
+            *entry = (tag, number);
+        }
+        number
+    }
+}
+
+fn is_inline(view: u128) -> bool {
+    view as u32 <= MAX_INLINE_VIEW_LEN
 }
 
 /// Hashes a view to its slot. With a single multiplication, strings that differ in a few digits
 /// would collide five times as often as random ones.
 #[inline]
-fn slot_of([low, high]: [u64; 2]) -> usize {
+fn slot_of(view: u128) -> usize {
+    let (low, high) = (view as u64, (view >> u64::BITS) as u64);
     let product = (low.wrapping_mul(SCATTER) ^ high).wrapping_mul(SCATTER);
     ((product ^ product >> 32).wrapping_mul(SCATTER) >> (u64::BITS - SLOT_BITS)) as usize
 }
@@ -165,6 +212,14 @@ mod tests {
     }
 
     #[test]
+    fn texts_with_one_code_keep_their_own_numbers() {
+        // Without length prefixes, the first two begin within 16 bytes.
+        let texts = StringViewArray::from(vec!["/item-0000001", "/item-0000002", "/item-0000001"]);
+        let batch = rows(&texts, &[0, 1, 0, 2, 1].map(Some));
+        check(&mut TextMap::default(), &[batch.clone(), batch]);
+    }
+
+    #[test]
     fn more_texts_than_slots_have_one_number_each() {
         let texts = (0..3 << SLOT_BITS).map(|n| Some(format!("{n:0width$}", width = n % 20)));
         let texts: StringViewArray = texts.collect();
@@ -176,8 +231,7 @@ mod tests {
         for name in ["", "host-", "server-", "/checkout/item-"] {
             let texts: StringViewArray =
                 (0..2_000).map(|n| Some(format!("{name}{n:04}"))).collect();
-            let views = texts.views().iter().map(|view| [*view as u64, (view >> u64::BITS) as u64]);
-            let places: BTreeSet<usize> = views.map(slot_of).collect();
+            let places: BTreeSet<usize> = texts.views().iter().copied().map(slot_of).collect();
             // A random hash would use about 1,940 slots.
             assert!(1_900 < places.len(), "{name}: {}", places.len());
         }
