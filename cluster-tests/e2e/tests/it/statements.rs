@@ -27,6 +27,11 @@ async fn point_plans_agree_with_the_planner() -> Result<()> {
 }
 
 #[tokio::test]
+async fn writes_by_key_commit_in_groups() -> Result<()> {
+    run(&["unittest", "statements.test_group_commit"]).await
+}
+
+#[tokio::test]
 async fn views_follow_a_wider_column() -> Result<()> {
     run(&["unittest", "statements.test_widening"]).await
 }

@@ -28,7 +28,7 @@ use crate::integers::to_usize;
 use crate::views::dataflow::tables::event_columns;
 
 /// The most keys that are read one by one.
-const KEYS_MAX: usize = 16;
+pub(crate) const KEYS_MAX: usize = 16;
 
 /// The most events that are searched for a key. A copy that lags by more had better step.
 const SEARCHED_EVENTS_MAX: u64 = 16_384;
@@ -148,7 +148,7 @@ pub(crate) async fn row_at(
 }
 
 /// Returns the partition of the first of some keys.
-fn partition_of(table: &Stream, keys: &[ArrayRef]) -> Option<PartitionNumber> {
+pub(crate) fn partition_of(table: &Stream, keys: &[ArrayRef]) -> Option<PartitionNumber> {
     let definition = &table.definition;
     let keys = keys.iter().zip(&definition.partition_by).map(|(values, column)| {
         with_type(values, &log_type(&definition.schema.columns()[*column].column_type))

@@ -18,19 +18,46 @@ pub enum WriteState {
 
 /// The [`WriteState`] of one running statement.
 #[derive(Debug, Default)]
-pub struct WriteProgress(Mutex<WriteState>);
+pub struct WriteProgress(Mutex<Progress>);
+
+#[derive(Debug, Default)]
+struct Progress {
+    state: WriteState,
+    is_interrupted: bool,
+}
 
 impl WriteProgress {
     /// Returns the present state.
     pub fn state(&self) -> WriteState {
-        *self.0.lock()
+        self.0.lock().state
+    }
+
+    /// Returns the present state, and keeps other tasks from beginning a commit for the statement.
+    pub fn interrupt(&self) -> WriteState {
+        let mut progress = self.0.lock();
+        progress.is_interrupted = true;
+        progress.state
+    }
+
+    /// Lets another task begin a commit for the statement, unless that has been interrupted.
+    pub(crate) fn try_begin_commit(&self) -> bool {
+        let mut progress = self.0.lock();
+        if !progress.is_interrupted {
+            progress.set(WriteState::Committing);
+        }
+        !progress.is_interrupted
     }
 
     /// Sets the state. Rows that were appended stay so, whatever follows.
     pub(crate) fn set(&self, new: WriteState) {
-        let mut state = self.0.lock();
-        if *state != WriteState::Appended {
-            *state = new;
+        self.0.lock().set(new);
+    }
+}
+
+impl Progress {
+    fn set(&mut self, new: WriteState) {
+        if self.state != WriteState::Appended {
+            self.state = new;
         }
     }
 }

@@ -14,7 +14,8 @@ use alluvium_core::time::Time;
 use alluvium_formats::print::{Format, to_text};
 use alluvium_query::host::{CatalogHost, Freshness};
 use alluvium_query::testing::plan_cache::{run_template, without_plans};
-use alluvium_query::{Engine, ErrorKind, Parameter, QueryResult, SqlError};
+use alluvium_query::{Engine, ErrorKind, Parameter, QueryResult, SqlError, WriteProgress};
+use futures::FutureExt;
 use futures::future::join_all;
 
 use crate::view_properties::Rng;
@@ -164,6 +165,33 @@ async fn concurrent_increments_add_up_without_a_step_of_the_copy() {
     world.host.disable_transactions();
     join_all((0..8).map(|_| world.csv(INCREMENT))).await;
     assert_eq!(world.rows(SELECT).await, "17\n");
+}
+
+#[tokio::test]
+async fn a_group_commits_a_queued_statement_unless_it_is_interrupted() {
+    for (is_interrupted, expected) in [(false, "22\n"), (true, "21\n")] {
+        let world = with_table().await;
+        world.csv(SELECT).await;
+        world.csv(INCREMENT).await;
+        let progress = Arc::new(WriteProgress::default());
+        let engine = world.engine.for_statement(
+            Caller::Unrestricted,
+            Arc::default(),
+            None,
+            Arc::clone(&progress),
+        );
+
+        // The statement queues behind a crowd, and is not polled again.
+        let mut crowd = Box::pin(join_all((0..20).map(|_| world.csv(INCREMENT))));
+        assert!(crowd.as_mut().now_or_never().is_none());
+        let mut queued = run_template(&engine, INCREMENT, &[]);
+        assert!(queued.as_mut().now_or_never().is_none());
+        if is_interrupted {
+            progress.interrupt();
+        }
+        crowd.await;
+        assert_eq!(world.rows(SELECT).await, expected);
+    }
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use super::StatementError;
 const DELIVERY_MAX: Duration = Duration::from_secs(5);
 
 /// Runs `work` until it ends, or until it can be abandoned after `timeout` or `cancelled`. `state`
-/// reports how far its writes have got.
+/// reports how far its writes have got, and is called only after one of those.
 pub async fn supervise<T>(
     mut work: Pin<&mut impl Future<Output = Result<T, StatementError>>>,
     timeout: Duration,

@@ -321,7 +321,7 @@ async fn execute_supervised(
     };
     let work = pin!(service.throttle.run(execute(service, &progress, asked, place, head, parts)));
     let timeout = place.timeout(asked.timeout);
-    interruption::supervise(work, timeout, cancelled, || progress.state()).await
+    interruption::supervise(work, timeout, cancelled, || progress.interrupt()).await
 }
 
 async fn execute(

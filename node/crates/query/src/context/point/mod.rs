@@ -10,6 +10,7 @@ pub(crate) mod range;
 mod range_read;
 mod syntax;
 pub(crate) mod table;
+pub(crate) mod write_queue;
 
 use std::sync::Arc;
 
@@ -30,7 +31,7 @@ use super::prepared_insert::InsertTemplate;
 /// A statement, for the parameter types that it was built with.
 #[derive(Debug)]
 pub(crate) enum PointPlan {
-    Table(Box<TableTemplate>),
+    Table(Arc<TableTemplate>),
     Range(Box<RangeTemplate>),
     /// An `INSERT` into a stream.
     Append(Box<InsertTemplate>),
@@ -83,7 +84,7 @@ impl PointPlan {
             }
             _ => return None,
         };
-        Some(PointPlan::Table(Box::new(template)))
+        Some(PointPlan::Table(Arc::new(template)))
     }
 }
 

@@ -20,6 +20,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::syntax::{ColumnNames, Limit, PlainQuery, only_relation};
+use super::write_queue::WriteQueue;
 use crate::context::Context;
 use crate::context::insert_columns::{Defaulted, is_generated};
 use crate::context::prepared_insert::{Cell, InsertTemplate, is_integer};
@@ -37,6 +38,7 @@ pub(crate) struct TableTemplate {
     pub returned: Option<Vec<usize>>,
     /// The schema that the planner has given the result.
     pub schema: SchemaRef,
+    pub queue: WriteQueue,
 }
 
 #[derive(Debug)]
@@ -352,6 +354,12 @@ impl<'a> Scope<'a> {
     ) -> Option<TableTemplate> {
         let columns = self.names.selected(items.unwrap_or_default())?;
         let returned = items.is_some().then_some(columns);
-        Some(TableTemplate { table: self.table, action, returned, schema: Arc::clone(schema) })
+        Some(TableTemplate {
+            table: self.table,
+            action,
+            returned,
+            schema: Arc::clone(schema),
+            queue: WriteQueue::default(),
+        })
     }
 }

@@ -3,6 +3,7 @@
 //! Invariant: a point plan has the result and the effect that planning would. In any doubtful case
 //! it returns `None` before it writes, and leaves the statement to the planner.
 
+mod group_commit;
 mod table;
 
 use std::sync::Arc;
@@ -47,6 +48,9 @@ impl<'a> Candidate<'a> {
         let Some(plan) = self.plan(context) else { return Ok(None) };
         let parameters = self.query.parameters();
         let result = match plan.as_ref() {
+            PointPlan::Table(template) if group_commit::applies(context, template) => {
+                Box::pin(group_commit::run(context, template, parameters)).await?
+            }
             PointPlan::Table(template) => {
                 Bound::new(template, parameters).run(context, freshness).await?
             }

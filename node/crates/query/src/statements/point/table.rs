@@ -97,7 +97,7 @@ impl<'a> Bound<'a> {
     }
 
     /// Writes in a transaction of its own, which stays empty if the statement must be planned.
-    async fn write_alone(&self, context: &Context) -> Result<Option<QueryResult>, SqlError> {
+    pub async fn write_alone(&self, context: &Context) -> Result<Option<QueryResult>, SqlError> {
         let has_run = &AtomicBool::new(false);
         let attempt = move |context: Context| {
             let run = async move {
@@ -185,13 +185,13 @@ impl<'a> Bound<'a> {
         match conflict {
             Conflict::Fail => Err(duplicate(table, &Keys::of(table, &found)?, 0)),
             Conflict::Keep => Ok(Some(events.slice(0, 0))),
-            Conflict::Update(row) => {
-                let cells = row.bind(table, self.parameters);
-                let new = cells.and_then(|cells| row.evaluate(&cells, &found, events.columns()));
-                Ok(new.and_then(|new| {
-                    self.events(context, &row.defaulted, new, Arc::clone(&found[OFFSET])).ok()
-                }))
-            }
+            Conflict::Update(row) => Ok(self.replacement(
+                context,
+                row,
+                &found,
+                events.columns(),
+                Arc::clone(&found[OFFSET]),
+            )),
         }
     }
 
@@ -213,6 +213,19 @@ impl<'a> Bound<'a> {
         Ok(new.and_then(|new| {
             self.events(context, &row.defaulted, new, Arc::clone(&old[OFFSET])).ok()
         }))
+    }
+
+    /// Returns the event that replaces a row, unless a value is unusual or breaks a rule.
+    pub fn replacement(
+        &self,
+        context: &Context,
+        row: &RowTemplate,
+        existing: &RecordBatch,
+        proposed: &[ArrayRef],
+        replaces: ArrayRef,
+    ) -> Option<RecordBatch> {
+        let new = row.evaluate(&row.bind(self.table, self.parameters)?, existing, proposed)?;
+        self.events(context, &row.defaulted, new, replaces).ok()
     }
 
     /// Locks the row of a key, and returns it with its hidden columns.
@@ -266,7 +279,7 @@ impl<'a> Bound<'a> {
     }
 
     /// Applies the table's rules to rows, and returns their events.
-    fn events(
+    pub fn events(
         &self,
         context: &Context,
         defaulted: &Defaulted,
@@ -280,7 +293,7 @@ impl<'a> Bound<'a> {
     }
 
     /// Returns the result for rows that begin with the table's own columns.
-    fn result(
+    pub fn result(
         &self,
         rows: &RecordBatch,
         tag: CommandTag,
