@@ -48,7 +48,7 @@ class CollectedValues(ShapeCase):
         }
         query = f"{HORIZON} AS SELECT {START} AS start, {{}} AS found FROM orders GROUP BY 1"
         self.start(**{name: query.format(call) for name, call in calls.items()})
-        self.erase()
+        self.assertNotIn("another spelling", self.erase())
         self.add(("fay", 2, 999, 24))
         with killed(self.node):
             pass
