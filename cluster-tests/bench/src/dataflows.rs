@@ -4,15 +4,22 @@ use anyhow::Result;
 
 use crate::peers;
 
-const PACKAGES: [(&str, &str); 2] = [("redis", "redis"), ("pyflink", "apache-flink-libraries")];
+/// The parts with a large peer, each with its module and its packages. Pathway 0.33 cannot import
+/// the newest OpenTelemetry.
+const PEERS: [(&str, (&str, &str)); 2] = [
+    ("nexmark", ("pyflink", "apache-flink-libraries")),
+    ("top3", ("pathway", "pathway opentelemetry-sdk<1.41")),
+];
 
 #[derive(clap::Args)]
 pub struct DataflowsOptions {
     /// The parts to run.
-    #[arg(default_values = ["nexmark", "changes", "ranks", "freshness", "shards"])]
+    #[arg(default_values = ["nexmark", "top3", "changes", "ranks", "freshness", "shards"])]
     parts: Vec<String>,
 }
 
 pub async fn run(options: &DataflowsOptions) -> Result<()> {
-    peers::run_script("dataflows.py", &PACKAGES, &options.parts).await
+    let chosen = PEERS.into_iter().filter(|(part, _)| options.parts.iter().any(|it| it == part));
+    let packages = Vec::from_iter(chosen.map(|(_, package)| package).chain([("redis", "redis")]));
+    peers::run_script("dataflows.py", &packages, &options.parts).await
 }

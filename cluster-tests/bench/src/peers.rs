@@ -180,9 +180,11 @@ pub async fn ensure_executable(name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Installs a package, which further requirements may follow after spaces.
 async fn install(python: &Path, package: &str) -> Result<()> {
     eprintln!("  installing {package} for Python …");
-    run(Command::new(python).args(["-m", "pip", "install", "--quiet", package])).await
+    run(Command::new(python).args(["-m", "pip", "install", "--quiet"]).args(package.split(' ')))
+        .await
 }
 
 /// Runs a command to completion and fails if it does.

@@ -1,6 +1,6 @@
 """The benchmarks of dataflows. Prints Markdown for docs/BENCHMARKS.md.
 
-Usage: dataflows.py BINARY nexmark|changes|ranks|freshness|shards...
+Usage: dataflows.py BINARY nexmark|top3|changes|ranks|freshness|shards...
 """
 
 import functools
@@ -19,6 +19,7 @@ import nexmark
 import psycopg
 import pyarrow
 import redis
+import top_three
 from local_nodes import Node, cluster, head, median, row, seconds
 
 CHANGES, CHANGES_PER_APPEND = 50_000, 500
@@ -178,7 +179,8 @@ def shards(binary: str) -> None:
             row(f"`{options}`", build, sizes, ", ".join(str(it.peak_mib()) for it in nodes))
 
 
-PARTS = {"nexmark": nexmark.run} | {it.__name__: it for it in [changes, ranks, freshness, shards]}
+PARTS = {"nexmark": nexmark.run, "top3": top_three.run}
+PARTS |= {it.__name__: it for it in [changes, ranks, freshness, shards]}
 
 for part in sys.argv[2:]:
     PARTS[part](sys.argv[1])
