@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from federation.servers import Node, until
+from federation.servers import Node, once_available, until
 
 from .folds import ANN, FoldCase
 from .test_dataflow_erasure import HER_NAME
@@ -268,3 +268,29 @@ class JoinedKeys(ShapeCase):
             self.check(f"SELECT * FROM {view} WHERE cents IS NOT NULL", *others)
         visits = [(ANN,) for event in (*EXPIRED, *KEPT) if event[0] == ANN]
         self.check("SELECT who FROM either WHERE cents IS NULL", *visits)
+
+
+class Choices(HiddenKeyCase):
+    def test_she_leaves_keys_that_are_chosen_beside_a_constant(self):
+        pair = "customer || ':' || item"
+        large = "CASE WHEN cents > 450 THEN {} ELSE {} END"
+        who = "json_build_object('who', {})::TEXT"
+        keys = {
+            "plain": large.format("customer", "'small'"),
+            "pairs": large.format(pair, "'small'"),
+            "objects": large.format(who.format("customer"), who.format("'small'")),
+            "filled": f"coalesce({pair}, 'nobody')",
+        }
+        query = "SELECT {} AS k, count(*) AS n FROM orders GROUP BY 1"
+        node = self.start_both(**{name: query.format(key) for name, key in keys.items()})
+        _, notices = node.noticed(ERASE)
+        self.assertNotIn("REBUILD", notices)
+        for kind in ("", "_flow"):
+            for name in ("plain", "pairs", "objects"):
+                self.assertIn(f'"{name}{kind}" goes on counting such an event only if', notices)
+            self.assert_view(node, f"plain{kind}", ("bob", 1), ("cy", 1), ("small", 2))
+            self.assert_view(node, f"pairs{kind}", ("bob:9", 1), ("cy:9", 1), ("small", 2))
+            self.assert_view(node, f"filled{kind}", ("bob:9", 1), ("cy:9", 1), ("bob:1", 1))
+            objects = f"SELECT k::JSON ->> 'who', n FROM objects{kind}"
+            found = once_available(partial(node.sql, objects))
+            self.assertCountEqual(found, [("bob", 1), ("cy", 1), ("small", 2)])

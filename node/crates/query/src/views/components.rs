@@ -56,7 +56,7 @@ impl Walk<'_> {
     /// Adds the components of a value in its own type.
     fn value(&mut self, expr: &Expr, location: Location) {
         let expr = self.without_text_casts(expr);
-        if let Some(value) = guarded(expr) {
+        if let Some(value) = only_variable_choice(expr) {
             return self.value(value, Location { may_vanish: true, ..location });
         }
         match call(expr) {
@@ -280,14 +280,20 @@ fn json_children(expr: &Expr) -> Option<Vec<(PathStep, &Expr)>> {
     (names.len() == members.len()).then(|| steps.collect())
 }
 
-/// Returns the value in `CASE WHEN … THEN value END`, which is also the argument of an aggregate
-/// with a `FILTER`.
-fn guarded(expr: &Expr) -> Option<&Expr> {
-    let case = expr.downcast_ref::<CaseExpr>()?;
-    let is_null =
-        |other: &Expr| other.downcast_ref::<Literal>().is_some_and(|it| it.value().is_null());
-    let [(_, value)] = case.when_then_expr() else { return None };
-    case.else_expr().is_none_or(is_null).then_some(value)
+/// Returns the one result of a `CASE` or `coalesce` that is no constant. The argument of an
+/// aggregate with a `FILTER` has that form too.
+fn only_variable_choice(expr: &Expr) -> Option<&Expr> {
+    let mut results = match (expr.downcast_ref::<CaseExpr>(), call(expr)) {
+        (Some(case), _) => results_of(case),
+        (None, ("coalesce", arguments)) => Vec::from_iter(arguments),
+        (None, _) => return None,
+    };
+    results.retain(|result| !collect_columns(result).is_empty());
+    results.pop().filter(|_| results.is_empty())
+}
+
+pub(super) fn results_of(case: &CaseExpr) -> Vec<&Expr> {
+    case.when_then_expr().iter().map(|it| &it.1).chain(case.else_expr()).collect()
 }
 
 fn entered(location: &Location, step: PathStep) -> Location {

@@ -15,7 +15,7 @@ use datafusion::physical_expr::expressions::{
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 
-use super::components::is_one_specifier;
+use super::components::{is_one_specifier, results_of};
 
 type Expr = Arc<dyn PhysicalExpr>;
 
@@ -119,10 +119,6 @@ pub(crate) fn json_column(expr: &Expr) -> Option<usize> {
         None if is_text_cast || expr.is::<CaseExpr>() => json_column(operand),
         _ => None,
     }
-}
-
-fn results_of(case: &CaseExpr) -> Vec<&Expr> {
-    case.when_then_expr().iter().map(|it| &it.1).chain(case.else_expr()).collect()
 }
 
 fn relation(expr: &Expr, column: usize) -> Relation {

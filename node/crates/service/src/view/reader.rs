@@ -222,7 +222,7 @@ pub enum ViewAccessError {
         view: String,
     },
     /// The view was dropped or replaced during the request.
-    #[error("view \"{view}\" was dropped or replaced; subscribe again")]
+    #[error("view \"{view}\" was dropped or replaced, or its table was altered; subscribe again")]
     Ended {
         /// The view's name.
         view: String,

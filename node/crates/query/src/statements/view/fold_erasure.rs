@@ -99,9 +99,12 @@ impl<'a> Planner<'a> {
             Ok(effect) => effect,
             Err(Failure::Broken(error)) => return Err(error),
             Err(Failure::Unsearchable(place)) => {
+                let need = match self.keys {
+                    Some(_) => "it does not store them in a recognizable form",
+                    None => "that needs a condition with = or IN",
+                };
                 let obstacle = format!(
-                    "may have deleted values in {place}, but cannot search for them: that needs a \
-                     condition with = or IN, on columns that the view stores in a recognizable form"
+                    "may have deleted values in {place}, but cannot search for them: {need}"
                 );
                 let notices = vec![skip(context, self.name, &obstacle)?];
                 return Ok(Effect { counts: true, notices, ..Effect::default() });
@@ -204,7 +207,11 @@ impl<'a> Planner<'a> {
         }
         effect.notices.extend(parts_notice(name, &effect.kept));
         if counts {
-            effect.notices.push(self.counting_notice());
+            effect.notices.push(if loses_groups {
+                keyless_notice(name)
+            } else {
+                self.counting_notice()
+            });
         }
         Ok(effect)
     }
@@ -224,6 +231,7 @@ impl<'a> Planner<'a> {
         let erased = ErasedKeys { columns: [index].into(), hashes, ..ErasedKeys::default() };
         let mut notices = vec![groups_notice(self.name)];
         notices.extend((!embedding.is_exact()).then(|| spelling_notice(self.name)));
+        notices.extend(counts.then(|| keyless_notice(self.name)));
         Ok(Effect { erased, rereads: true, counts, notices, ..Effect::default() })
     }
 
@@ -378,6 +386,14 @@ pub(super) fn groups_notice(name: &str) -> String {
     format!(
         "view \"{name}\" loses the groups that satisfy the condition, with their history; its \
          other groups keep theirs"
+    )
+}
+
+/// Returns the notice for a fold whose grouping key has the erased key for only some events.
+fn keyless_notice(name: &str) -> String {
+    format!(
+        "view \"{name}\" goes on counting such an event only if its group does not have the key, \
+         as a NULL in an operand or a CASE can cause"
     )
 }
 
