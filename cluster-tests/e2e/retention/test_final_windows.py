@@ -41,14 +41,14 @@ class FinalWindows(unittest.TestCase):
             "ranked": f"SELECT site, rank() OVER (PARTITION BY {MINUTE} ORDER BY site) FROM a",
             "labelled": f"SELECT label, w, n FROM ({counts('a')}) x "
             "JOIN (VALUES (1, 'one'), (2, 'two')) l (site, label) USING (site)",
+            "best": f"SELECT *, rank() OVER (PARTITION BY w ORDER BY n) FROM ({counts('a')}) x",
             "instants": "SELECT at, count(*) AS n FROM a GROUP BY at",
             "over_a_view": "SELECT tumble(w, INTERVAL '1 hour') AS h, max(n) AS most "
             "FROM folded GROUP BY 1",
         }
         for view, query in shapes.items():
-            options = "WITH (dataflow = true)" if view == "labelled" else ""
-            final = "EMIT FINAL AFTER '5 seconds'"
-            node.sql(f"CREATE MATERIALIZED VIEW {view} {options} AS {query} {final}")
+            delay = "" if view in ("labelled", "best") else "AFTER '5 seconds'"
+            node.sql(f"CREATE MATERIALIZED VIEW {view} AS {query} EMIT FINAL {delay}")
 
         append(node, "a", 0, 1, 2, 2)
         append(node, "b", 1, 2, 3)
@@ -70,8 +70,8 @@ class FinalWindows(unittest.TestCase):
         error = node.error(f"CREATE MATERIALIZED VIEW v AS {named} EMIT FINAL")
         self.assertIn("FOR SYSTEM_TIME AS OF", error)
         ranked = f"SELECT *, rank() OVER (PARTITION BY w ORDER BY n) FROM ({counts('a')}) x"
-        _, notices = node.noticed(f"CREATE MATERIALIZED VIEW v AS {ranked} EMIT FINAL")
-        self.assertIn("EMIT FINAL has no effect", notices)
+        released = f"CREATE MATERIALIZED VIEW v AS {ranked} EMIT FINAL AFTER '1 second'"
+        self.assertIn("write just EMIT FINAL", node.noticed(released)[1])
 
     def test_a_view_reads_the_final_rows_of_another(self) -> None:
         node = self.enterContext(Node())

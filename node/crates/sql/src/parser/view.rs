@@ -71,6 +71,8 @@ pub enum ViewStatement {
         columns: Vec<String>,
         if_not_exists: bool,
         or_replace: bool,
+        /// True for `EMIT FINAL` without `AFTER`, which no earlier release has accepted.
+        must_emit_final: bool,
         loss: HistoryLoss,
     },
 
@@ -218,6 +220,7 @@ fn parse_create(sql: &str, mut tokens: Vec<TokenWithSpan>) -> Result<ViewStateme
         dialect: Dialect::Original,
     };
     Ok(ViewStatement::Create {
+        must_emit_final: matches!(clause, Some((_, None))),
         definition: Box::new(definition),
         dialect,
         columns,

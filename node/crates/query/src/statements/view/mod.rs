@@ -64,9 +64,11 @@ pub(crate) async fn run_view_statement(
             columns,
             if_not_exists,
             or_replace,
+            must_emit_final,
             loss,
         } => {
             definition.dialect = dialect.unwrap_or_else(|| default_dialect(context));
+            definition.options.dataflow |= must_emit_final && is_never_final(context, &definition);
             let done =
                 create_view(context, *definition, columns, if_not_exists, or_replace, loss).await?;
             // Notices quote operators of the plan.
@@ -415,18 +417,27 @@ fn cost_notice(view: &ViewDefinition, compiled: &CompiledView) -> Option<String>
     })
 }
 
+/// Returns true if a view would be a fold with work at each read, for which no row is final.
+fn is_never_final(context: &Context, view: &ViewDefinition) -> bool {
+    let (streams, views) = context.host.catalogs();
+    context.compiler.compile(view, &streams, &views).is_ok_and(|it| is_read_with_sql(&it))
+}
+
+fn is_read_with_sql(view: &CompiledView) -> bool {
+    view.maintained.is_some() && view.plan.rows().is_none()
+}
+
 /// Returns the warning for a view whose rows may never be sent as final.
 fn finality_notice(view: &ViewDefinition, compiled: &CompiledView) -> Option<String> {
     if let Some(dataflow) = &compiled.dataflow {
         return dataflow.silence_notice(&view.name).filter(|_| view.options.idle_after.is_none());
     }
 
-    // Such a view stays a fold, because a backup restores its groups under the same statement.
-    let is_read_with_sql = compiled.maintained.is_some() && compiled.plan.rows().is_none();
-    (is_read_with_sql && view.options.emit_final_after.is_some()).then(|| {
+    // With `AFTER`, such a view stays a fold: released programs and backups have that statement.
+    (is_read_with_sql(compiled) && view.options.emit_final_after.is_some()).then(|| {
         format!(
-            "EMIT FINAL has no effect on view \"{}\", whose rows are computed at each read: add \
-             WITH (dataflow = true)",
+            "EMIT FINAL AFTER has no effect on view \"{}\", whose rows are computed at each read: \
+             write just EMIT FINAL, and give the delay as WITH (final_after = '…')",
             view.name
         )
     })
