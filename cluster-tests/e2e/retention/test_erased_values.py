@@ -55,6 +55,7 @@ class ErasedValues(FoldCase):
             1,
             lowered="SELECT lower(trim(customer)) AS c, count(*) AS n FROM orders GROUP BY 1",
             hashed="SELECT md5(customer) AS c, count(*) AS n FROM orders GROUP BY 1",
+            replaced="SELECT replace(customer, 'o', '') AS c, count(*) AS n FROM orders GROUP BY 1",
             initials="SELECT left(customer, 1) AS c, count(*) AS n FROM orders GROUP BY 1",
         )
         self.order(node, "CY", 100)
@@ -63,6 +64,7 @@ class ErasedValues(FoldCase):
         self.assertIn('"lowered" has the erased keys in another spelling', notices)
         self.assertRegex(notices, r'"initials" does not .* keys \(customer\) stay')
         self.assert_view(node, "lowered", ("bob", 2), ("cy", 1))
+        self.assert_view(node, "replaced", ("bb", 2), ("CY", 1))
         self.assert_rows(node, "SELECT c = md5('bob'), n FROM hashed", (True, 2), (False, 1))
         self.assert_view(node, "initials", ("a", 2), ("b", 2), ("c", 1), ("C", 1))
         until(lambda: not state_files_with(node, ANN))

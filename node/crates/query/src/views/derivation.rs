@@ -29,6 +29,7 @@ const SPELLINGS: &[&str] = &[
     "lower",
     "ltrim",
     "md5",
+    "replace",
     "reverse",
     "rtrim",
     "sha224",
