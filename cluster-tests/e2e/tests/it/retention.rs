@@ -107,6 +107,11 @@ async fn large_rows_with_a_common_prefix_stay_within_the_budget() -> Result<()> 
 }
 
 #[tokio::test]
+async fn a_window_over_a_large_key_stays_within_the_budget() -> Result<()> {
+    run(&["unittest", "retention.test_large_windows"]).await
+}
+
+#[tokio::test]
 async fn joins_deduplication_and_frames_have_level_state() -> Result<()> {
     run(&["unittest", "retention.test_freeing"]).await
 }

@@ -12,7 +12,7 @@ use alluvium_core::view::View;
 use alluvium_formats::rows::{item_count, own_bytes};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
-    Closed, Limits, Operator, Progress, Seed, StepError, Supplied, conform,
+    Closed, FRAME_STEPS, Limits, Operator, Progress, Seed, StepError, Supplied, conform,
 };
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
@@ -133,15 +133,19 @@ impl Stepper<'_> {
                 continue;
             }
 
-            // Deferred work comes first. After it, a step takes events and moves to the time.
+            // A step takes events and moves to the time, unless deferred work must come first.
             let mut progress = state.progress.clone().unwrap_or_default();
             let mut work = Work::Changes(Supplied::default());
-            if progress.deferred.is_empty() {
+            if progress.takes_input() {
                 let settled = progress.settled;
                 let next = match &temporal {
                     Some(steps) => steps.next(&mut progress, size.events_max)?,
                     None => Ranges::next(&mut progress, pins.clone(), size.events_max)?,
                 };
+                if next.count == 0 && !progress.deferred.is_empty() {
+                    state = self.resume(state, &mut size).await?;
+                    continue;
+                }
                 let has_closed = self.move_closed_time(&mut progress, next.count);
                 let has_inherited = self.finish_inheriting(&mut progress, next.count)?;
                 let has_moved = has_closed || has_inherited || settled != progress.settled;
@@ -161,6 +165,16 @@ impl Stepper<'_> {
             }
             state = self.step(state, work, progress, &mut size).await?;
         }
+    }
+
+    /// Does a slice of the deferred work of an open state.
+    pub(crate) async fn resume(
+        &self,
+        state: WriteGuard,
+        size: &mut StepSize,
+    ) -> Result<WriteGuard, SqlError> {
+        let progress = state.progress.clone().ok_or_else(|| changed(self.view))?;
+        Box::pin(self.step(state, Work::Changes(Supplied::default()), progress, size)).await
     }
 
     /// Runs the first step of an open state, without any input.
@@ -393,10 +407,9 @@ impl Stepper<'_> {
     pub(crate) fn reason(&self, error: &StepError) -> String {
         match error {
             StepError::TooLarge => format!(
-                "a window function or aggregate must read more rows at once than fit into the {} \
-                 MiB of a step; raise memory_bytes, or compute that function in a plain view (see \
-                 EXPLAIN VIEW)",
-                self.dataflows.step_bytes_max >> 20
+                "an aggregate keeps the values of a window frame, which take more than {} MiB; \
+                 raise memory_bytes, or use a smaller frame or GROUP BY (see EXPLAIN VIEW)",
+                (FRAME_STEPS * self.dataflows.step_bytes_max) >> 20
             ),
             other => other.to_string(),
         }

@@ -171,7 +171,8 @@ impl Stepper<'_> {
         let mut size = StepSize::new(STEP_ROWS_MAX.min(self.dataflows.step_events_max));
         let mut cursor = ErasureCursor::default();
         while !eraser.is_finished(&cursor) || has_deferred_work(&state) {
-            let count = if has_deferred_work(&state) { 0 } else { size.events_max };
+            let takes_entries = state.progress.iter().all(|it| eraser.takes_entries(&cursor, it));
+            let count = if takes_entries { size.events_max } else { 0 };
             let eraser = Arc::clone(eraser);
             let mut next = cursor.clone();
             let work = move |step: Step<'_>| {

@@ -161,7 +161,7 @@ impl Stepper<'_> {
         while !succession.is_finished() {
             let kind = if size.is_smallest { StepKind::Oversized } else { StepKind::View };
             let permit = self.dataflows.steps.acquire(kind).await?;
-            let count = if succession.progress.deferred.is_empty() { size.events_max } else { 0 };
+            let count = if succession.takes_entries() { size.events_max } else { 0 };
             let limits = self.limits(&state, size, count, permit.bytes);
 
             let former = Arc::clone(former);

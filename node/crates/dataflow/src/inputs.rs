@@ -145,14 +145,18 @@ impl Stepper<'_> {
         for input in &self.plan.layers.inputs {
             let aim = state.aims.get(&input.node).cloned().ok_or_else(|| changed(self.view))?;
             loop {
-                // Deferred work comes first, as in any step.
+                // Deferred work comes first, unless it can wait for the other changes.
                 let mut progress = state.progress.clone().ok_or_else(|| changed(self.view))?;
                 let mut supplied = Supplied::default();
-                if progress.deferred.is_empty() {
+                if progress.takes_input() {
                     progress.time = progress.time.max(self.time);
                     match self.next(input, &aim, &mut progress, size.events_max as usize).await? {
                         Next::Changes(changes) => supplied.changes.insert(input.node, changes),
-                        Next::End => break,
+                        Next::End if progress.deferred.is_empty() => break,
+                        Next::End => {
+                            state = self.resume(state, &mut size).await?;
+                            continue;
+                        }
                         Next::Lost if input.is_mirrored => {
                             forget_position(&mut state, input);
                             return Err(changed(self.view));

@@ -265,9 +265,7 @@ impl Shard {
         size: &mut StepSize,
     ) -> Result<WriteGuard, SqlError> {
         while !self.progress(&mut state)?.deferred.is_empty() {
-            let progress = self.progress(&mut state)?.clone();
-            let work = Work::Changes(Supplied::default());
-            state = Box::pin(self.stepper().step(state, work, progress, size)).await?;
+            state = self.stepper().resume(state, size).await?;
         }
         Ok(state)
     }
@@ -299,9 +297,12 @@ impl Shard {
         }
         let mut size = StepSize::new(self.dataflows.step_events_max);
         loop {
-            state = self.finish_deferred(state, &mut size).await?;
             if self.position(&mut state)?.inbox.is_empty() {
-                return Ok(state);
+                return self.finish_deferred(state, &mut size).await;
+            }
+            if !self.progress(&mut state)?.takes_input() {
+                state = self.stepper().resume(state, &mut size).await?;
+                continue;
             }
             let mut progress = self.progress(&mut state)?.clone();
             let shard = self.clone();

@@ -251,8 +251,7 @@ impl<'a> Case<'a> {
                 let small = self.dataflows(SMALL_MEMORY).with_hot_bytes(SMALL_MEMORY);
                 self.world.host.restart_dataflows_with(|_| small);
                 if let Err(error) = self.sorted("TABLE v").await {
-                    let is_limit = error.to_string().contains("must read more rows at once");
-                    assert!(is_limit, "{error}\n{}", self.log.join(";\n"));
+                    panic!("{error}\n{}", self.log.join(";\n"));
                 }
                 self.restart();
             }

@@ -6,7 +6,7 @@ use crate::world::World;
 
 /// Calls whose values do not depend on the order of rows that tie, or whose order is complete. `w`
 /// orders by all columns.
-const CALLS: [&str; 20] = [
+const CALLS: [&str; 27] = [
     "lag(x) OVER w",
     "lead(x, 3, 0) OVER w",
     "lag(x, 2) OVER w AS a, lead(t) OVER w",
@@ -27,6 +27,15 @@ const CALLS: [&str; 20] = [
     "row_number() OVER w",
     "rank() OVER (PARTITION BY k ORDER BY t) AS a, dense_rank() OVER (PARTITION BY k ORDER BY t)",
     "sum(x) OVER (PARTITION BY k ORDER BY t)",
+    "sum(x) OVER (PARTITION BY k ORDER BY t GROUPS BETWEEN 2 PRECEDING AND 1 FOLLOWING)",
+    "count(*) OVER (ORDER BY t DESC GROUPS BETWEEN 2 FOLLOWING AND 3 FOLLOWING)",
+    "count(*) OVER (ORDER BY TIMESTAMP '2026-01-27' + (t / 10 * 700 + t % 10 * 17) \
+     * INTERVAL '1 hour' RANGE INTERVAL '1 month' PRECEDING)",
+    "count(*) OVER (ORDER BY TIMESTAMP '2026-01-27' + (t / 10 * 700 + t % 10 * 17) \
+     * INTERVAL '1 hour' RANGE BETWEEN CURRENT ROW AND INTERVAL '1 month' FOLLOWING)",
+    "lag(t) OVER w AS a, sum(x) OVER (w ROWS UNBOUNDED PRECEDING)",
+    "lead(t) OVER w AS a, sum(x) OVER w AS c, row_number() OVER w",
+    "sum(x) OVER w AS a, row_number() OVER w",
 ];
 
 /// Queries whose rows tie only if they are copies.
@@ -123,6 +132,8 @@ async fn a_change_reads_only_the_rows_near_it() {
         "avg(x) OVER (ORDER BY t ROWS 5 PRECEDING)",
         "stddev(x) OVER (ORDER BY t ROWS BETWEEN 2 PRECEDING AND 2 FOLLOWING)",
         "sum(t) OVER (ORDER BY t RANGE 50 PRECEDING)",
+        "sum(x) OVER (ORDER BY t / 20 GROUPS BETWEEN 2 PRECEDING AND 1 FOLLOWING)",
+        "sum(t) OVER (ORDER BY DATE '2026-01-01' + t::int RANGE INTERVAL '1 month' PRECEDING)",
     ] {
         let view = format!("CREATE MATERIALIZED VIEW v AS SELECT t, {call} AS y FROM s");
         let notices = world.run(&view).await.unwrap().notices;
@@ -134,6 +145,18 @@ async fn a_change_reads_only_the_rows_near_it() {
         assert_eq!(audit.split(',').nth(5), Some("equal"), "{call}: {audit}");
         world.csv("DROP MATERIALIZED VIEW v").await;
     }
+}
+
+#[tokio::test]
+async fn a_new_last_row_reads_little_if_kinds_of_functions_share_a_window() {
+    let world = World::new();
+    let script = "CREATE STREAM s (t BIGINT); INSERT INTO s SELECT * FROM generate_series(1, 3000);
+        CREATE MATERIALIZED VIEW v AS SELECT t, lag(t) OVER w AS a, sum(t) OVER w AS b,
+          row_number() OVER w AS c FROM s WINDOW w AS (ORDER BY t)";
+    world.script(script).await;
+    let visited = visited_by(&world, "INSERT INTO s VALUES (4000)").await;
+    assert!(visited < 100, "{visited} rows were visited");
+    assert_eq!(world.rows("SELECT * FROM v WHERE t = 4000").await, "4000,3000,4505500,3001\n");
 }
 
 #[tokio::test]

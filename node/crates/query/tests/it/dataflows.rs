@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use alluvium_query::ErrorKind::{InvalidArgument, OutOfRange, Unavailable, Unsupported};
+use alluvium_query::ErrorKind::{InvalidArgument, OutOfRange, Unsupported};
 use alluvium_query::host::Freshness;
 
 use crate::world::World;
@@ -128,19 +128,6 @@ async fn large_steps_are_divided() {
     world.script(script).await;
     world.host.restart_dataflows(20_000, 1_000);
     assert_eq!(world.rows("SELECT count(*), sum(n) FROM pairs").await, "3600,109800\n");
-}
-
-#[tokio::test]
-async fn a_partition_that_must_be_read_whole_and_does_not_fit_is_reported() {
-    let world = World::new();
-    let script = "CREATE STREAM s (n BIGINT);
-        INSERT INTO s SELECT * FROM generate_series(1, 200);
-        CREATE MATERIALIZED VIEW v AS SELECT n, count(*) OVER () AS total FROM s";
-    world.script(script).await;
-    world.host.restart_dataflows(20_000, 1_000);
-    world.assert_fails("TABLE v", Unavailable, "must read more rows at once than fit").await;
-    world.host.restart_dataflows(2_000_000, 1_000);
-    assert_eq!(world.rows("SELECT count(*), min(total) FROM v").await, "200,200\n");
 }
 
 #[tokio::test]

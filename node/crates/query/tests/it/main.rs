@@ -17,6 +17,7 @@ mod dataflow_freeing;
 mod dataflow_properties;
 mod dataflow_running;
 mod dataflow_slices;
+mod dataflow_spills;
 mod dataflow_temporal;
 mod dataflow_time;
 mod dataflow_types;

@@ -47,6 +47,9 @@ use crate::fold::Evaluate;
 /// The memory of the stored values that are aggregated at a time.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
+/// The copies of new rows that are added to folded states at a time.
+const FOLDED_ROWS_MAX: usize = 32_768;
+
 /// An aggregate over columns of the input.
 #[derive(Debug)]
 pub struct Call {
@@ -275,7 +278,11 @@ impl Call {
         if let Some(collector) = &self.collector {
             return self.collect(&**collector, &grouped.keys, space, context);
         }
-        let mut states = self.call.states().expect("the planner has checked the call");
+
+        // The stored values are distinct already, so the states need no set of them.
+        let call =
+            AggregateCall { distinct: self.call.distinct && !stores_values, ..self.call.clone() };
+        let mut states = call.states().expect("the planner has checked the call");
         states.resize(grouped.keys.len());
 
         // First and recomputed: fill the empty states from the values as they are now stored.
@@ -290,10 +297,13 @@ impl Call {
             if empties { states.skip(bytes) } else { states.merge(slot, bytes) }?;
         }
         let copies = |weight: i64| self.copies(weight);
-        context.spend_on_group(rows.iter().map(|(_, weight)| 8 * copies(*weight)).sum())?;
         let rows = rows.iter().flat_map(|(row, weight)| std::iter::repeat_n(*row, copies(*weight)));
-        let (rows, slots): (Vec<u32>, Vec<u32>) = rows.map(|row| (row, slot_of(row))).unzip();
-        states.update(&slots, &take_all(arguments, &rows)?, None)?;
+        let mut rows = rows.map(|row| (row, slot_of(row))).peekable();
+        while rows.peek().is_some() {
+            context.check(0)?;
+            let (rows, slots): (Vec<u32>, Vec<u32>) = rows.by_ref().take(FOLDED_ROWS_MAX).unzip();
+            states.update(&slots, &take_all(arguments, &rows)?, None)?;
+        }
         for (slot, bytes) in (0..).zip(new_states) {
             states.encode(slot, bytes);
         }
@@ -480,12 +490,7 @@ impl Call {
         let before = states.bytes();
         let rows = self.values.decode(batch.values.iter().map(Vec::as_slice))?;
         states.update(&batch.slots, rows.columns(), None)?;
-        let gained = states.bytes().saturating_sub(before);
-        // A set of distinct values grows with its group. Any other state has a bounded size.
-        if self.call.keeps_values() {
-            return context.spend_on_group(gained);
-        }
-        context.spend(gained)
+        context.spend(states.bytes().saturating_sub(before))
     }
 
     /// Returns how often a value that occurs `count` times must be added to a state.

@@ -17,6 +17,13 @@ use crate::fold::FoldError;
 /// The maximum length of the reason for which a row is quarantined, in characters.
 const REASON_CHARS_MAX: usize = 300;
 
+/// The part of a step's memory that the stored rows of one partition may take before they spill.
+const PARTITION_SHARE: usize = 4;
+
+/// The memory of this many steps may hold the state of an aggregate over one window frame, which
+/// cannot be divided.
+pub const FRAME_STEPS: usize = 4;
+
 /// The limits of one step.
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -25,7 +32,7 @@ pub struct Limits {
     /// The memory after which an operator [defers](super::deferred) the rest of its work.
     pub slice_bytes: usize,
     /// True if the step cannot be made smaller. Its few rows then do not count towards
-    /// `bytes_max`, however large they are. Reads that cannot be divided still do.
+    /// `bytes_max`, however large they are.
     pub is_smallest: bool,
     /// True if subscribers get the rows that the retention of the result drops.
     pub reports_drops: bool,
@@ -91,6 +98,8 @@ pub enum StepError {
 pub(super) struct Context<'a> {
     limits: &'a Limits,
     spent: usize,
+    /// False if the step must not fail for lack of memory.
+    has_budget: bool,
     /// The change in the number of quarantined rows, by reason.
     pub quarantined: BTreeMap<String, i64>,
     /// True while a join gets the retractions of an erasure, whose matches may be freed.
@@ -99,7 +108,13 @@ pub(super) struct Context<'a> {
 
 impl<'a> Context<'a> {
     pub fn new(limits: &'a Limits) -> Context<'a> {
-        Context { limits, spent: 0, quarantined: BTreeMap::new(), lacks_matches: false }
+        Context {
+            limits,
+            spent: 0,
+            has_budget: !limits.is_smallest,
+            quarantined: BTreeMap::new(),
+            lacks_matches: false,
+        }
     }
 
     /// Returns the time up to which a sweep goes. Only a mutant makes it differ from `horizon`.
@@ -109,17 +124,32 @@ impl<'a> Context<'a> {
 
     /// Accounts for memory that is about to be used, and checks that the step may go on.
     pub fn spend(&mut self, bytes: usize) -> Result<(), StepError> {
-        self.spend_on_group(if self.limits.is_smallest { 0 } else { bytes })
+        self.check(bytes)?;
+        self.spent += if self.has_budget { bytes } else { 0 };
+        Ok(())
     }
 
-    /// Like [`Context::spend`], for a group or partition that must be read as a whole. That can
-    /// have any size, so even the smallest step fails if it does not fit.
-    pub fn spend_on_group(&mut self, bytes: usize) -> Result<(), StepError> {
-        self.spent = self.spent.saturating_add(bytes);
+    /// Checks that the step could spend this much, and may go on.
+    pub fn check(&self, bytes: usize) -> Result<(), StepError> {
         if self.limits.stop.load(Ordering::Relaxed) {
             return Err(StepError::Stopped);
         }
-        if self.limits.bytes_max < self.spent { Err(StepError::TooLarge) } else { Ok(()) }
+        if self.has_budget && self.bytes_left() < bytes { Err(StepError::TooLarge) } else { Ok(()) }
+    }
+
+    /// Checks the state of an aggregate over one window frame. Even the smallest step can fail.
+    pub fn check_frame(&self, bytes: usize) -> Result<(), StepError> {
+        if self.limits.bytes_max < bytes / FRAME_STEPS { Err(StepError::TooLarge) } else { Ok(()) }
+    }
+
+    /// Treats the step as the smallest. The caller must limit what it does.
+    pub fn waive_budget(&mut self) {
+        self.has_budget = false;
+    }
+
+    /// Returns the memory beyond which the stored rows that a change alters in a window spill.
+    pub fn partition_bytes(&self) -> usize {
+        self.limits.slice_bytes.min(self.limits.bytes_max / PARTITION_SHARE)
     }
 
     /// Returns the memory that may still be spent.

@@ -1,12 +1,13 @@
 //! The work that an operator has put off to later steps.
 //!
-//! One changed row can change any number of rows of a join, an `unnest` or a ranking. An operator
+//! One changed row can change any number of rows of a join, an `unnest` or a window. An operator
 //! whose output would exceed a *slice* of the step's memory stores its input here instead. Later
 //! steps take no events, and let it go on one slice at a time. This is correct because a result
 //! does not depend on how changes are divided into steps.
 //!
 //! The last operator with deferred work always goes first. An operator therefore gets no input
 //! until it has finished, and the work that waits is at most one slice for each operator.
+//! Only a window that [spills](super::spill) collects further input before it begins.
 //!
 //! Retractions go before insertions, so a subscriber sees a row leave before its successor comes.
 //!
@@ -45,6 +46,11 @@ pub(super) struct Batch {
 impl<'a> Deferred<'a> {
     pub fn new(stored: &'a dyn Stored, node: u16) -> Deferred<'a> {
         Deferred { space: Space::new(stored, node, PART) }
+    }
+
+    /// Returns the entries, for an operator that has another layout after the position.
+    pub fn space(&mut self) -> &mut Space<'a> {
+        &mut self.space
     }
 
     /// Stores the changes of an input that has no deferred ones.

@@ -21,6 +21,7 @@ use super::calls::Edit;
 use super::changes::Changes;
 use super::codec::RowCodec;
 use super::context::{Context, Limits, StepError};
+use super::deferred::Deferred;
 use super::erasure_columns::Finder;
 use super::erasure_frames::Edge;
 use super::erasure_keys::{HashKey, Keys, retracted};
@@ -141,6 +142,15 @@ impl Eraser {
         cursor.finished == self.plan.tasks.len()
     }
 
+    /// Returns false if the next step does deferred work. A window that spills waits for all
+    /// changes of a site, but the next task may read its rows.
+    #[must_use]
+    pub fn takes_entries(&self, cursor: &ErasureCursor, progress: &Progress) -> bool {
+        let is_site = matches!(self.plan.tasks.get(cursor.finished), Some(Task::Site { .. }));
+        progress.deferred.is_empty()
+            || (is_site && !cursor.first.is_empty() && progress.takes_input())
+    }
+
     /// Does a slice of the deferred work, or else of a task, over the next `entries_max` entries.
     /// Returns the writes, which must be stored together with `progress`.
     ///
@@ -157,7 +167,7 @@ impl Eraser {
     ) -> Result<Writes, StepError> {
         let mut writes = Writes::default();
         let mut found = Found::Nothing;
-        if progress.deferred.is_empty()
+        if self.takes_entries(cursor, progress)
             && let Some(task) = self.plan.tasks.get(cursor.finished)
         {
             // Read the next entries, and act on them.
@@ -308,7 +318,7 @@ impl<'a> Slice<'a> {
         Ok(Found::At(Port::Output(node), changes))
     }
 
-    /// Passes changes to an operator, or applies them if it has [frozen](Edge) rows.
+    /// Passes changes to an operator, or defers them if it has [frozen](Edge) rows.
     fn change_rows(
         &mut self,
         node: NodeId,
@@ -335,7 +345,7 @@ impl<'a> Slice<'a> {
 
         // A null can reorder peers, and so exchange an open row with a frozen one. The frozen rows
         // therefore go first, and the slice is repeated.
-        let mut space = Space::new(self.stored, node as u16, 0);
+        let space = Space::new(self.stored, node as u16, 0);
         if matches!(action, Action::Blank(_)) {
             let frozen = frames.frozen_near(window, &edge, &changes, &space)?;
             if !frozen.is_empty() {
@@ -344,11 +354,18 @@ impl<'a> Slice<'a> {
             }
         }
 
-        let mut context = Context::new(self.limits);
-        let output = frames.erase(window, &edge, &changes, &mut space, &mut context)?;
-        self.progress.quarantined += context.quarantined.values().sum::<i64>();
-        self.finish(node, vec![space]);
-        Ok(Found::At(Port::Output(node), output))
+        let mut deferred = Deferred::new(self.stored, node as u16);
+        frames.erase(window, &edge, &changes, &space, &mut deferred)?;
+        self.defer(node, deferred)
+    }
+
+    /// Stores the work that a slice leaves to the next steps of a node.
+    fn defer(&mut self, node: NodeId, deferred: Deferred<'_>) -> Result<Found, StepError> {
+        if deferred.remains()? == Some(true) {
+            self.progress.deferred.insert(node as u16);
+        }
+        deferred.finish(&mut self.writes, &mut self.progress.usage[node]);
+        Ok(Found::Nothing)
     }
 
     fn seal(
@@ -380,13 +397,12 @@ impl<'a> Slice<'a> {
         let sealer = Sealer { window, totals, edge: &edge, keys: self.keys, mentions };
         let mut spaces = [0, SUBTOTALS_PART].map(|part| Space::new(self.stored, node as u16, part));
         let mut context = Context::new(self.limits);
-        let mut parts = Vec::new();
+        let mut deferred = Deferred::new(self.stored, node as u16);
         for partition in BTreeSet::from_iter(rows.map(|row| owners.get(row))) {
-            parts.extend(sealer.seal(partition, &mut spaces, &mut context)?);
+            sealer.seal(partition, &mut spaces, &mut deferred, &mut context)?;
         }
         self.finish(node, spaces.into());
-        let output = window.output.consolidate(&Changes::concat(&window.output.schema, parts)?)?;
-        Ok(Found::At(Port::Output(node), output.changes))
+        self.defer(node, deferred)
     }
 
     /// Returns a window and its edge, if the horizon has begun to free it row by row.
@@ -497,6 +513,10 @@ pub fn finish_erasure(
 }
 
 impl Revision<'_> {
+    pub fn has_found_rows(&self) -> bool {
+        !matches!(self.found, Found::Nothing)
+    }
+
     fn step(
         &self,
         events: &[RecordBatch],

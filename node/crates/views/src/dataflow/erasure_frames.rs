@@ -24,11 +24,13 @@ use arrow::error::ArrowError;
 
 use super::changes::Changes;
 use super::codec::KeyCodec;
-use super::context::{Context, StepError};
+use super::context::StepError;
+use super::deferred::Deferred;
 use super::erasure::Entry;
 use super::erasure_values::null_columns;
 use super::neighbourhood::{Frames, sort_keys};
 use super::reach::{Extent, Reach};
+use super::spill::{Revision, Work};
 use super::state::{Copies, Space, StorageError, after};
 use super::window::{Window, by_partition};
 
@@ -57,8 +59,13 @@ impl Edge {
 
     /// Returns true if a row is no later than the rows that begin with `last`.
     fn is_up_to(&self, row: &[u8], last: &[u8]) -> bool {
-        row.starts_with(last) || (last < row) == self.is_descending
+        is_up_to(row, last, self.is_descending)
     }
+}
+
+/// See [`Edge::is_up_to`].
+pub(super) fn is_up_to(row: &[u8], last: &[u8], is_descending: bool) -> bool {
+    row.starts_with(last) || (last < row) == is_descending
 }
 
 impl Window {
@@ -114,15 +121,15 @@ impl Frames {
         Ok(frozen)
     }
 
-    /// Stores changes on both sides of the edge, and returns the changes of the open rows.
+    /// Defers changes on both sides of the edge to a spill, which reports only the open rows.
     pub(super) fn erase(
         &self,
         window: &Window,
         edge: &Edge,
         input: &Changes,
-        space: &mut Space<'_>,
-        context: &mut Context<'_>,
-    ) -> Result<Changes, StepError> {
+        space: &Space<'_>,
+        deferred: &mut Deferred<'_>,
+    ) -> Result<(), StepError> {
         let sorted = window.rows.consolidate(input)?;
         let keys = window.keys_of(&sorted.changes.rows)?;
         let altered = self.altered(window);
@@ -146,18 +153,18 @@ impl Frames {
             last_frozen.insert(partition, last);
         }
         if weights.is_empty() {
-            return Ok(Changes::none(&window.output.schema));
+            return Ok(());
         }
 
-        // Apply all changes, and report those of the open rows.
         let all = window.keys_of(&window.rows.decode(weights.keys().map(Vec::as_slice))?)?;
         let each = weights.iter().enumerate();
         let changes = Vec::from_iter(each.map(|(at, (row, weight))| all.change(at, row, *weight)));
-        let is_open = |partition: &[u8], row: &[u8]| {
-            last_frozen.get(partition).is_none_or(|last| !edge.is_up_to(row, last))
-        };
-        let output = self.apply_reporting(window, &changes, is_open, space, context)?;
-        Ok(window.output.consolidate(&output)?.changes)
+        let mut work = Work::collecting(deferred)?;
+        work.add(&changes)?;
+        for (partition, last) in last_frozen {
+            work.revise(partition, &Revision::Frozen(last))?;
+        }
+        Ok(())
     }
 }
 

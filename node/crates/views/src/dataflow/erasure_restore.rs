@@ -95,9 +95,10 @@ fn top_up(
     }
     let output = window.apply(&missing, spaces, deferred, context)?;
 
-    // A row beyond the bound never returns, so it needs no tally.
+    // A row beyond the bound never returns, so it needs no tally. A spill has yet to find those.
+    let has_spilled = deferred.remains()? == Some(true);
     let stored = spaces[0].get(&keys)?;
-    let kept = (0..keys.len()).filter(|row| stored[*row].is_some());
+    let kept = (0..keys.len()).filter(|row| has_spilled || stored[*row].is_some());
     let seen = kept.map(|row| (keys[row].to_vec(), Copies::of(sorted.changes.weights[row])));
     spaces[usize::from(TALLY_PART)].add(seen.collect())?;
     Ok(output)

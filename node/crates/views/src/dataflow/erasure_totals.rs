@@ -11,16 +11,18 @@ use std::ops::ControlFlow;
 
 use arrow::array::{ArrayRef, RecordBatch, new_null_array};
 
-use super::changes::Changes;
 use super::codec::KeyCodec;
 use super::context::{Context, StepError};
+use super::deferred::Deferred;
 use super::erasure::Entry;
 use super::erasure_frames::Edge;
 use super::erasure_keys::Keys;
 use super::erasure_mentions::Mention;
-use super::running::{RunningTotals, Subtotal};
+use super::footprint::copy_bytes;
+use super::running::{RunningTotals, SPACING, Subtotal};
+use super::spill::{Revision, Work};
 use super::state::{Copies, Space, after};
-use super::window::{Window, copy_bytes};
+use super::window::Window;
 
 /// What sealing needs to know of a window and of an erasure.
 pub(super) struct Sealer<'a> {
@@ -33,23 +35,25 @@ pub(super) struct Sealer<'a> {
 }
 
 impl Sealer<'_> {
-    /// Seals a partition. Returns the changes of its open rows, if they have shown an erased key.
+    /// Seals a partition. A spill evaluates its open rows again, if they have shown an erased key.
     pub fn seal(
         &self,
         partition: &[u8],
         spaces: &mut [Space<'_>; 2],
+        deferred: &mut Deferred<'_>,
         context: &mut Context<'_>,
-    ) -> Result<Vec<Changes>, StepError> {
+    ) -> Result<(), StepError> {
         let Sealer { window, totals, edge, .. } = *self;
         let [rows, subtotals] = spaces;
-        let is_final = |key: &[u8]| edge.has_passed(partition, key);
+        let is_final = |key: &[u8], _: &[u8]| edge.has_passed(partition, key);
 
         // Go on from the last final subtotal over the final rows.
         let known = read(subtotals, partition, is_final, context)?;
         let start = known.last().map(|(key, value)| totals.subtotal(key.clone(), value));
-        let mut finals = read(rows, partition, is_final, context)?;
-        let Some(reached) = self.advance(start.transpose()?, &finals, context)? else {
-            return Ok(Vec::new());
+        let start = start.transpose()?;
+        let mut finals = self.final_rows(partition, start.as_ref(), rows, context)?;
+        let Some(reached) = self.advance(start, &finals, context)? else {
+            return Ok(());
         };
         finals.retain(|(row, _)| reached.covers(row));
         remove(rows, finals);
@@ -70,24 +74,42 @@ impl Sealer<'_> {
         let sealed = Subtotal { key, state: columns.split_off(width) };
 
         // Another state gives the open rows other values and subtotals.
-        let mut parts = Vec::new();
-        let mut later = Vec::new();
         if has_changed {
-            let open = self.decode(&read(rows, partition, |_| true, context)?, context)?;
-            for (start, weight) in [(&reached, -1), (&sealed, 1)] {
-                // The same rows fail in both versions, so the quarantine stays as it is.
-                let version = totals.evaluate(window, &open, weight, Some(start));
-                let version = version.unwrap_or_default();
-                parts.extend(version.parts);
-                later = version.subtotals;
+            let former = totals.encode(reached.state)?;
+            let revision = Revision::Sealed { key: sealed.key.clone(), former };
+            Work::collecting(deferred)?.revise(partition, &revision)?;
+        }
+        Ok(totals.store(sealed, subtotals)?)
+    }
+
+    /// Returns the final rows of a partition, as far as they may be sound. If more than [`SPACING`]
+    /// follow the last subtotal, a function has failed by the time of the next one.
+    fn final_rows(
+        &self,
+        partition: &[u8],
+        start: Option<&Subtotal>,
+        rows: &Space<'_>,
+        context: &mut Context<'_>,
+    ) -> Result<Vec<Entry>, StepError> {
+        let mut uncovered = 0;
+        let mut failed_time = None;
+        let is_wanted = |row: &[u8], value: &[u8]| {
+            if !start.is_some_and(|start| start.covers(row)) {
+                uncovered += Copies::decode(value).count;
             }
-            let outdated = read(subtotals, partition, |_| true, context)?;
-            remove(subtotals, outdated);
+            let is_final = self.edge.has_passed(partition, row);
+            if is_final && (SPACING as i64) < uncovered {
+                failed_time = Some(row[..partition.len() + self.edge.time.len()].to_vec());
+            }
+            is_final && failed_time.is_none()
+        };
+        let mut finals = read(rows, partition, is_wanted, context)?;
+        if let Some(time) = failed_time {
+            finals.retain(|(row, _)| {
+                !row.starts_with(&time) || start.is_some_and(|it| it.covers(row))
+            });
         }
-        for subtotal in later.into_iter().chain([sealed]) {
-            totals.store(subtotal, subtotals)?;
-        }
-        Ok(parts)
+        Ok(finals)
     }
 
     /// Returns the subtotal after some rows, or before the first time at which a function fails.
@@ -124,7 +146,7 @@ impl Sealer<'_> {
         let mut rows = Vec::new();
         for (row, value) in entries {
             let copies = Copies::decode(value).count.unsigned_abs() as usize;
-            context.spend_on_group(copy_bytes(row).saturating_mul(copies))?;
+            context.spend(copy_bytes(row).saturating_mul(copies))?;
             rows.extend(std::iter::repeat_n(row.as_slice(), copies));
         }
         Ok(self.window.rows.decode(rows)?)
@@ -138,24 +160,24 @@ impl Subtotal {
     }
 }
 
-/// Returns the leading entries of a partition whose keys are wanted.
+/// Returns the leading entries of a partition that are wanted.
 fn read(
     space: &Space<'_>,
     partition: &[u8],
-    is_wanted: impl Fn(&[u8]) -> bool,
+    mut is_wanted: impl FnMut(&[u8], &[u8]) -> bool,
     context: &mut Context<'_>,
 ) -> Result<Vec<Entry>, StepError> {
     let mut entries = Vec::new();
     let mut bytes = 0;
     space.scan(partition, &mut |key, value| {
-        if !is_wanted(key) || context.bytes_left() < bytes {
+        if !is_wanted(key, value) {
             return ControlFlow::Break(());
         }
         bytes += key.len() + value.len();
         entries.push((key.to_vec(), value.to_vec()));
         ControlFlow::Continue(())
     })?;
-    context.spend_on_group(bytes)?;
+    context.spend(bytes)?;
     Ok(entries)
 }
 

@@ -194,7 +194,7 @@ fn expressions(window: &Window) -> Vec<Option<&dyn Evaluate>> {
         Functions::Others(functions) => functions,
         Functions::Frames(frames) => &frames.functions,
     };
-    functions.iter().map(|function| Some(&**function)).collect()
+    functions.iter().map(|function| Some(&**function as &dyn Evaluate)).collect()
 }
 
 impl Graph {

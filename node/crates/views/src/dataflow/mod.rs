@@ -24,7 +24,7 @@
 //! 2. `changes`, `codec` and `state` are what all operators share. `deferred` holds the work that
 //!    does not fit into one step.
 //! 3. `upsert`, `map`, `unnest`, `join` (with `candidates` and `band`), `group` (with `calls`),
-//!    `window` (with `pass`, `reranking`, `reach`, `neighbourhood` and `running`) and `timer` are
+//!    `window` (with `pass`, `reach`, `neighbourhood`, `running` and `spill`) and `timer` are
 //!    the operators. `temporal` (with `versions`) joins events with the earlier rows of a table.
 //! 4. `output` stores and reads the result, and `index` (with `counts`) its further orders.
 //!    `index_work` builds and removes those. `added_columns` lets a table gain columns.
@@ -75,6 +75,7 @@ mod exchange;
 mod expiry;
 mod fingerprint;
 mod fold;
+mod footprint;
 mod graph;
 mod group;
 mod index;
@@ -98,11 +99,11 @@ mod progress;
 mod purge;
 mod reach;
 mod replaced;
-mod reranking;
 mod rescued;
 mod result_log;
 mod running;
 mod schedule;
+mod spill;
 mod stages;
 mod state;
 pub mod step;
@@ -124,7 +125,7 @@ pub use self::band::{Band, BandLimit};
 pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
-pub use self::context::{Limits, Mutant, StepError, SweepMutant};
+pub use self::context::{FRAME_STEPS, Limits, Mutant, StepError, SweepMutant};
 pub use self::erasure::{Eraser, ErasureCursor, finish_erasure};
 pub use self::erasure_keys::HashKey;
 pub use self::erasure_plan::{ErasureEffect, ErasurePlan, Remainder};
@@ -152,6 +153,9 @@ pub use self::replaced::{Replaced, delete_entries, trim_replaced};
 pub use self::rescued::{Rescued, Slices};
 pub use self::result_log::ResultLog;
 pub use self::running::{RunningTotal, RunningTotals};
+pub use self::spill::{
+    Bookmark, ColumnReader, PartitionRows, Spills, StreamError, ValueStream, WindowFunction,
+};
 pub use self::stages::{Exchange, Payload, Route, Stages};
 pub use self::state::{Scan, StorageError, Stored, Visit, Writes};
 pub use self::step::{Stepped, Supplied, step, step_supplied};

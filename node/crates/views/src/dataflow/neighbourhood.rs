@@ -26,10 +26,11 @@ use arrow::array::{ArrayRef, RecordBatch};
 
 use super::changes::{Changes, conform, take_all};
 use super::context::{Context, StepError, bisect};
+use super::footprint::Footprint;
 use super::reach::Reach;
+use super::spill::WindowFunction;
 use super::state::{Copies, CopiesUpdate, Cursor, Space, StorageError};
-use super::window::{Change, Window, by_partition, copy_bytes};
-use crate::fold::Evaluate;
+use super::window::{Change, Window, by_partition};
 
 /// Window functions that read only the rows near their own.
 #[derive(Debug)]
@@ -37,7 +38,7 @@ pub struct Frames {
     /// Each value must be a function of the rows within `reach`, bit for bit, wherever evaluation
     /// begins. A function must fail for all rows or for none. It may return a wider type than that
     /// of its column; a row whose value does not fit is quarantined.
-    pub functions: Vec<Arc<dyn Evaluate>>,
+    pub functions: Vec<Arc<dyn WindowFunction>>,
     /// The widest reach of the functions.
     pub reach: Reach,
     /// True if the functions as written, evaluated on whole partitions, could give other rows.
@@ -50,8 +51,8 @@ struct Neighbourhood {
     reach: Reach,
     entries: Vec<Entry>,
     /// The memory that both versions will take.
-    bytes: usize,
-    /// Reading ends once `bytes` exceeds this, because the step is going to fail.
+    footprint: Footprint,
+    /// Reading ends once that exceeds this, because the changes are going to spill.
     bytes_max: usize,
 }
 
@@ -60,7 +61,6 @@ struct Entry {
     row: Vec<u8>,
     old_count: i64,
     copies: Copies,
-    is_reported: bool,
 }
 
 /// One version of a neighbourhood, as the functions see it.
@@ -78,39 +78,28 @@ impl Frames {
         format!("{}{suffix}", self.functions.len())
     }
 
-    /// Stores sorted changes, and returns both versions of their neighbourhoods.
+    /// Stores sorted changes, and returns both versions of their neighbourhoods. Returns `None`,
+    /// and stores nothing, if they must spill.
     pub(super) fn apply(
         &self,
         window: &Window,
         changes: &[Change<'_>],
         space: &mut Space<'_>,
         context: &mut Context<'_>,
-    ) -> Result<Changes, StepError> {
-        self.apply_reporting(window, changes, |_, _| true, space, context)
-    }
-
-    /// Like [`Frames::apply`]. A row has the weight zero unless `is_reported` is true for its
-    /// partition and its encoding.
-    pub(super) fn apply_reporting(
-        &self,
-        window: &Window,
-        changes: &[Change<'_>],
-        is_reported: impl Fn(&[u8], &[u8]) -> bool,
-        space: &mut Space<'_>,
-        context: &mut Context<'_>,
-    ) -> Result<Changes, StepError> {
+    ) -> Result<Option<Changes>, StepError> {
         // Read the neighbourhoods. They ascend, so one cursor serves all forward scans.
         let mut neighbourhoods = Vec::new();
         let mut cursor = space.cursor(changes[changes.len() - 1].partition);
         for mut rest in by_partition(changes) {
+            let bytes_max = window.spill_bytes(rest, context);
             while let Some(first) = rest.first() {
-                let mut near = Neighbourhood::new(self.reach, context.bytes_left());
+                let mut near = Neighbourhood::new(window, self.reach, bytes_max);
                 near.read_before(space, first)?;
                 let taken = near.read_onwards(&mut cursor, rest)?;
-                context.spend_on_group(near.bytes)?;
-                for entry in &mut near.entries {
-                    entry.is_reported = is_reported(first.partition, &entry.row);
+                if bytes_max < near.footprint.bytes() {
+                    return Ok(None);
                 }
+                context.spend(near.footprint.bytes())?;
                 neighbourhoods.push(near);
                 rest = &rest[taken..];
             }
@@ -134,12 +123,12 @@ impl Frames {
         // Store the changed rows, whose old counts are known.
         let entries = neighbourhoods.into_iter().flat_map(|near| near.entries);
         let changed = entries.filter(|entry| entry.copies.count != entry.old_count);
-        space.update(changed.map(|Entry { row, old_count, copies, .. }| CopiesUpdate {
+        space.update(changed.map(|Entry { row, old_count, copies }| CopiesUpdate {
             key: row,
             old_count,
             copies,
         }));
-        Ok(Changes::concat(&window.output.schema, parts)?)
+        Ok(Some(Changes::concat(&window.output.schema, parts)?))
     }
 
     /// Returns the output for one version of a neighbourhood, and quarantines the rows that fail.
@@ -182,8 +171,8 @@ impl Frames {
 }
 
 impl Neighbourhood {
-    fn new(reach: Reach, bytes_max: usize) -> Neighbourhood {
-        Neighbourhood { reach, entries: Vec::new(), bytes: 0, bytes_max }
+    fn new(window: &Window, reach: Reach, bytes_max: usize) -> Neighbourhood {
+        Neighbourhood { reach, entries: Vec::new(), footprint: Footprint::new(window), bytes_max }
     }
 
     /// Reads the margin before the first change.
@@ -254,9 +243,13 @@ impl Neighbourhood {
     /// Adds a row that has `old_count` copies in the old version, and `copies` in the new one.
     fn push(&mut self, row: &[u8], old_count: i64, copies: Copies) -> ControlFlow<()> {
         let expanded = self.expanded(old_count).saturating_add(self.expanded(copies.count));
-        self.bytes = self.bytes.saturating_add(copy_bytes(row).saturating_mul(expanded as usize));
-        self.entries.push(Entry { row: row.to_vec(), old_count, copies, is_reported: true });
-        if self.bytes_max < self.bytes { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        self.footprint.add(row, expanded);
+        self.entries.push(Entry { row: row.to_vec(), old_count, copies });
+        if self.bytes_max < self.footprint.bytes() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
     }
 
     /// Returns the old and the new version. The entries are numbered from `start`.
@@ -273,7 +266,7 @@ impl Neighbourhood {
                     let stands_for_others = copy == self.reach.before.rows;
                     let others = if stands_for_others { count - expanded as i64 } else { 0 };
                     version.indexes.push(index);
-                    version.weights.push(if entry.is_reported { sign * (1 + others) } else { 0 });
+                    version.weights.push(sign * (1 + others));
                 }
             }
         }

@@ -6,34 +6,25 @@
 
 use std::ops::{ControlFlow, Range};
 
+use super::footprint::Footprint;
 use super::state::{Copies, CopiesUpdate, Cursor, StorageError};
-use super::window::{Bound, Change, Functions, Rank, Window, copy_bytes};
+use super::window::{Bound, Change, Functions, Rank, Window};
 
 /// Passes over partitions, one after the other. Each pair holds the version before and after the
 /// changes.
 pub(super) struct Pass<'a> {
     window: &'a Window,
     /// The positions within the current partition.
-    pub positions: [Position; 2],
+    positions: [Position; 2],
     /// If all functions are ranks, this omits the rows that both versions show alike.
     pub shown: [ShownRows; 2],
-    /// The memory that the shown rows will take.
-    pub bytes: usize,
+    /// The memory that the shown rows of the current partition will take.
+    pub footprint: Footprint,
     bytes_max: usize,
-    /// The row with which `bytes` has exceeded `bytes_max`.
-    full_at: Option<Vec<u8>>,
     /// The visited entries that change.
     pub updates: Vec<CopiesUpdate>,
     /// The changes that lie beyond the bound, whose entries were not read.
     pub unvisited: Vec<(Vec<u8>, Copies)>,
-}
-
-/// The reason for which a pass has left a partition.
-pub(super) enum PassEnd {
-    /// No further row is shown.
-    Complete,
-    /// The shown rows exceed the memory of the pass. This row is the last that it has visited.
-    Full(Vec<u8>),
 }
 
 /// The shown rows of one version of a partition, encoded.
@@ -52,37 +43,39 @@ pub(super) struct RankedCopies {
 #[derive(Default)]
 pub(super) struct Position {
     /// The number of rows passed, counting each copy.
-    pub rows: u64,
-    pub rank: u64,
-    pub dense_rank: u64,
+    rows: u64,
+    rank: u64,
+    dense_rank: u64,
     /// The encoded partition and sort keys of the last row, to which the ranks belong.
-    pub peers: Vec<u8>,
+    peers: Vec<u8>,
     /// True once all copies of a row lay after the bound. Every later row does too.
     pub is_beyond: bool,
 }
 
 impl<'a> Pass<'a> {
-    pub fn new(window: &'a Window, bytes_max: usize) -> Pass<'a> {
+    pub fn new(window: &'a Window) -> Pass<'a> {
         Pass {
             window,
             positions: Default::default(),
             shown: Default::default(),
-            bytes: 0,
-            bytes_max,
-            full_at: None,
+            footprint: Footprint::default(),
+            bytes_max: 0,
             updates: Vec::new(),
             unvisited: Vec::new(),
         }
     }
 
     /// Merges the stored rows of a partition with its changes, from the key `first` on, until both
-    /// versions are beyond the bound or the pass is full.
+    /// versions are beyond the bound. Returns false if the shown rows exceed `bytes_max`.
     pub fn run(
         &mut self,
         stored: &mut Cursor<'_>,
         first: &[u8],
         changes: &[Change<'_>],
-    ) -> Result<PassEnd, StorageError> {
+        bytes_max: usize,
+    ) -> Result<bool, StorageError> {
+        self.footprint = Footprint::new(self.window);
+        self.bytes_max = bytes_max;
         let partition = changes[0].partition;
         let mut changes = changes.iter().skip_while(|change| change.row < first).peekable();
         let mut is_beyond = false;
@@ -104,17 +97,17 @@ impl<'a> Pass<'a> {
         })?;
 
         // After a complete scan, the remaining changes sort after every stored row.
-        if !is_beyond && self.full_at.is_none() {
+        if !is_beyond && self.footprint.bytes() <= bytes_max {
             let _is_full = changes.try_for_each(|new| self.visit(new.row, 0, new.copies));
         }
-        if let Some(row) = self.full_at.take() {
-            return Ok(PassEnd::Full(row));
+        if bytes_max < self.footprint.bytes() {
+            return Ok(false);
         }
 
         // Get ready for the next partition.
         self.unvisited.extend(changes.map(|change| (change.row.to_vec(), change.copies)));
         self.positions = Default::default();
-        Ok(PassEnd::Complete)
+        Ok(true)
     }
 
     /// Passes a row that has `old_count` copies in the old version, and `copies` in the new one.
@@ -151,15 +144,14 @@ impl<'a> Pass<'a> {
             if ranked.copies == 0 {
                 continue;
             }
-            let bytes = copy_bytes(row).saturating_mul(ranked.copies as usize);
-            self.bytes = self.bytes.saturating_add(bytes);
+            self.footprint.add(row, ranked.copies);
             shown.push((row.to_vec(), ranked));
         }
-        if self.bytes <= self.bytes_max {
-            return ControlFlow::Continue(());
+        if self.bytes_max < self.footprint.bytes() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
-        self.full_at = Some(row.to_vec());
-        ControlFlow::Break(())
     }
 }
 
@@ -176,7 +168,7 @@ impl RankedCopies {
 
 impl Position {
     /// Passes `count` copies of a row that begins with `peers`, and returns those that are shown.
-    fn advance(&mut self, peers: &[u8], count: i64, bound: Bound) -> RankedCopies {
+    pub fn advance(&mut self, peers: &[u8], count: i64, bound: Bound) -> RankedCopies {
         if count == 0 || self.is_beyond {
             return RankedCopies::default();
         }

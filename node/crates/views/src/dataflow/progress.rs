@@ -34,6 +34,7 @@ use super::index_work::IndexWork;
 use super::links::Links;
 use super::mailbox::RoundPosition;
 use super::result_log::ResultLog;
+use super::spill::Spills;
 use super::succession::Inherited;
 use super::watermark::Marks;
 
@@ -65,6 +66,8 @@ pub struct Progress {
     pub settled: Option<Time>,
     /// The nodes that have put work off to later steps. The result is incomplete until none has.
     pub deferred: BTreeSet<u16>,
+    /// What windows among those keep in memory. It is not stored.
+    pub spills: Spills,
     /// The value of `now()`, if the graph reads the time.
     pub time: Option<Time>,
     /// The watermarks, if the graph has a horizon.

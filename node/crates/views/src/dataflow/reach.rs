@@ -7,8 +7,8 @@
 //! and their values depend on those in  [c − after − before, c + before + after]
 //! ```
 //!
-//! An extent counts rows, or the distance of sort keys, or both if the functions differ. Extents
-//! therefore cannot be added, and a [`Margin`] passes one after the other.
+//! An extent counts rows, groups of peers or the distance of sort keys, or several of these.
+//! Extents therefore cannot be added, and a [`Margin`] passes one after the other.
 
 /// The first byte of an encoded value that is not null, and that of a null that sorts first.
 const VALID: u8 = 1;
@@ -28,6 +28,8 @@ pub struct Reach {
 pub struct Extent {
     /// The number of rows, as in a `ROWS` frame.
     pub rows: u64,
+    /// The number of further groups of peers, as in a `GROUPS` frame. That also has a distance.
+    pub groups: u64,
     /// The largest difference of the sort keys, as in a `RANGE` frame. Zero includes the peers. Any
     /// other distance needs a single key that is an integer of up to 128 bits, in whose unit it is.
     pub distance: Option<u128>,
@@ -41,6 +43,8 @@ pub(super) struct Margin {
     stage: usize,
     /// The rows taken within the current extent, counting each copy.
     rows: u64,
+    /// The groups of peers taken within it, besides that of its origin.
+    groups: u64,
     /// The encoded sort keys of the row from which the current extent is measured.
     origin: Vec<u8>,
     /// Those of the last row taken.
@@ -73,7 +77,11 @@ impl Reach {
 
 impl Extent {
     fn widest(self, other: Extent) -> Extent {
-        Extent { rows: self.rows.max(other.rows), distance: self.distance.max(other.distance) }
+        Extent {
+            rows: self.rows.max(other.rows),
+            groups: self.groups.max(other.groups),
+            distance: self.distance.max(other.distance),
+        }
     }
 
     /// Returns true if two encoded sort keys are within the distance.
@@ -88,13 +96,16 @@ impl Extent {
 
 impl Margin {
     fn new(extents: [Extent; 2], keys: &[u8]) -> Margin {
-        Margin { extents, stage: 0, rows: 0, origin: keys.to_vec(), last: keys.to_vec() }
+        Margin { extents, stage: 0, rows: 0, groups: 0, origin: keys.to_vec(), last: keys.to_vec() }
     }
 
     /// Returns true if the margin includes the next row, which has these sort keys and copies.
     pub fn takes(&mut self, keys: &[u8], copies: u64) -> bool {
         while let Some(extent) = self.extents.get(self.stage) {
-            if self.rows < extent.rows || extent.spans(&self.origin, keys) {
+            let groups = self.groups + u64::from(self.last != keys);
+            let is_counted = self.rows < extent.rows || (1..=extent.groups).contains(&groups);
+            if is_counted || extent.spans(&self.origin, keys) {
+                self.groups = groups;
                 self.rows = self.rows.saturating_add(copies);
                 keys.clone_into(&mut self.last);
                 return true;
@@ -103,6 +114,7 @@ impl Margin {
             // The next extent begins at the last row of this one.
             self.stage += 1;
             self.rows = 0;
+            self.groups = 0;
             self.origin.clone_from(&self.last);
         }
         false

@@ -28,13 +28,14 @@ use arrow::error::ArrowError;
 use super::changes::{Changes, conform, nullable};
 use super::codec::RowCodec;
 use super::context::{Context, StepError};
-use super::pass::{Pass, PassEnd};
+use super::pass::Pass;
+use super::spill::ValueStream;
 use super::state::{CopiesUpdate, Space, StorageError, after};
 use super::window::{Change, Version, Window, by_partition};
 use crate::fold::{Evaluate, EvaluateError};
 
 /// The fewest rows from one subtotal to the next.
-const SPACING: usize = 32;
+pub(super) const SPACING: usize = 32;
 
 const VERSION: u8 = 1;
 
@@ -57,6 +58,12 @@ pub trait RunningTotal: Send + Sync + Debug {
         rows: &RecordBatch,
         peers: &[usize],
     ) -> Result<(ArrayRef, Vec<ArrayRef>), EvaluateError>;
+
+    /// Like [`RunningTotal::resume`], for rows that are not in memory.
+    ///
+    /// # Errors
+    /// Fails if the state is not one of this function.
+    fn stream(&self, state: Option<&[ArrayRef]>) -> Result<Box<dyn ValueStream>, EvaluateError>;
 }
 
 /// The functions of a window that has only running totals.
@@ -78,11 +85,9 @@ pub(super) struct Subtotal {
 
 /// The output for one version of a partition from some subtotal on, and the subtotals within it.
 #[derive(Default)]
-pub(super) struct Evaluated {
-    pub parts: Vec<Changes>,
-    pub subtotals: Vec<Subtotal>,
-    /// The reason to quarantine the rows that follow `parts`, and their number.
-    failure: Option<(String, usize)>,
+struct Evaluated {
+    parts: Vec<Changes>,
+    subtotals: Vec<Subtotal>,
 }
 
 /// The changes of the state and of the result. The former wait until all partitions are read.
@@ -105,20 +110,21 @@ impl RunningTotals {
         Ok(RunningTotals { states: RowCodec::new(&schema, &[])?, functions, fails_onwards: false })
     }
 
-    /// Stores sorted changes, and returns both versions of the rows that they may alter.
+    /// Stores sorted changes, and returns both versions of the rows that they may alter. Returns
+    /// `None`, and stores nothing, if they must spill.
     pub(super) fn apply(
         &self,
         window: &Window,
         changes: &[Change<'_>],
         spaces: &mut [Space<'_>],
         context: &mut Context<'_>,
-    ) -> Result<Changes, StepError> {
+    ) -> Result<Option<Changes>, StepError> {
         let mut effects = Effects::default();
         for run in by_partition(changes) {
-            // A failure quarantines the rows before the subtotal too, so it needs them all.
-            let start = self.subtotal_before(&spaces[1], &run[0])?;
+            let peers = &run[0].row[..run[0].copies.note as usize];
+            let start = self.subtotal_before(&spaces[1], run[0].partition, peers)?;
             if !self.change(window, run, start.as_ref(), spaces, &mut effects, context)? {
-                self.change(window, run, None, spaces, &mut effects, context)?;
+                return Ok(None);
             }
         }
 
@@ -131,18 +137,18 @@ impl RunningTotals {
                 self.store(subtotal, &mut spaces[1])?;
             }
         }
-        Ok(Changes::concat(&window.output.schema, effects.parts)?)
+        Ok(Some(Changes::concat(&window.output.schema, effects.parts)?))
     }
 
-    /// Returns the last subtotal before the peers of a change.
-    fn subtotal_before(
+    /// Returns the last subtotal of a partition before the key `end`.
+    pub(super) fn subtotal_before(
         &self,
         subtotals: &Space<'_>,
-        change: &Change<'_>,
+        partition: &[u8],
+        end: &[u8],
     ) -> Result<Option<Subtotal>, StepError> {
-        let peers = &change.row[..change.copies.note as usize];
         let mut found: Option<(Vec<u8>, Vec<u8>)> = None;
-        subtotals.scan_back(change.partition, peers, &mut |key, value| {
+        subtotals.scan_back(partition, end, &mut |key, value| {
             found = Some((key.to_vec(), value.to_vec()));
             ControlFlow::Break(())
         })?;
@@ -155,9 +161,14 @@ impl RunningTotals {
         subtotal: Subtotal,
         space: &mut Space<'_>,
     ) -> Result<(), ArrowError> {
-        let state = self.states.all.encode(&conform(&self.states.schema, subtotal.state, 1)?)?;
-        space.set(subtotal.key, None, Some([&[VERSION][..], state.get(0)].concat()));
+        space.set(subtotal.key, None, Some(self.encode(subtotal.state)?));
         Ok(())
+    }
+
+    /// Returns the value of the entry of a subtotal.
+    pub(super) fn encode(&self, state: Vec<ArrayRef>) -> Result<Vec<u8>, ArrowError> {
+        let state = self.states.all.encode(&conform(&self.states.schema, state, 1)?)?;
+        Ok([&[VERSION][..], state.get(0)].concat())
     }
 
     /// Decodes the entry of a subtotal.
@@ -170,7 +181,7 @@ impl RunningTotals {
     }
 
     /// Evaluates both versions of one partition after `start`, or from its first row on. Returns
-    /// false, and has no effects, if a function fails after `start`.
+    /// false if they must spill.
     fn change(
         &self,
         window: &Window,
@@ -184,35 +195,21 @@ impl RunningTotals {
         let partition = changes[0].partition;
         let first = start.and_then(|start| after(&start.key));
         let first = first.as_deref().unwrap_or(partition);
-        let mut pass = Pass::new(window, context.bytes_left());
-        if let PassEnd::Full(_) = pass.run(&mut spaces[0].cursor(partition), first, changes)? {
-            return Err(StepError::TooLarge);
+        let mut pass = Pass::new(window);
+        let bytes_max = window.spill_bytes(changes, context);
+        if !pass.run(&mut spaces[0].cursor(partition), first, changes, bytes_max)? {
+            return Ok(false);
         }
-        context.spend_on_group(pass.bytes)?;
+        context.spend(pass.footprint.bytes())?;
 
-        // Evaluate the versions.
-        let mut outcomes = Vec::new();
+        // Evaluate the versions. The subtotals of the new one replace all after the start.
         for (rows, weight) in std::mem::take(&mut pass.shown).into_iter().zip([-1, 1]) {
             let rows = window.decode(slice::from_ref(&Version { rows, weight }))?;
-            let outcome = self.evaluate(window, &rows, weight, start);
-            if outcome.is_err() && start.is_some() {
+            let Some(version) = self.evaluate(window, &rows, weight, start) else {
                 return Ok(false);
-            }
-            outcomes.push((outcome, weight, rows.num_rows() as i64));
-        }
-
-        // The subtotals of the new version take the place of all after the start.
-        for (outcome, weight, count) in outcomes {
-            match outcome {
-                Ok(Evaluated { parts, subtotals, failure }) => {
-                    if let Some((reason, failed)) = failure {
-                        context.quarantine(&reason, weight * failed as i64);
-                    }
-                    effects.parts.extend(parts);
-                    effects.subtotals.extend(subtotals.into_iter().filter(|_| 0 < weight));
-                }
-                Err(reason) => context.quarantine(&reason, weight * count),
-            }
+            };
+            effects.parts.extend(version.parts);
+            effects.subtotals.extend(version.subtotals.into_iter().filter(|_| 0 < weight));
         }
         spaces[1].scan_from(partition, first, &mut |key, value| {
             effects.outdated.push((key.to_vec(), value.len()));
@@ -222,15 +219,15 @@ impl RunningTotals {
         Ok(true)
     }
 
-    /// Evaluates the rows that follow `start`, or returns the reason to quarantine them.
-    pub(super) fn evaluate(
+    /// Evaluates the rows that follow `start`, unless a function fails.
+    fn evaluate(
         &self,
         window: &Window,
         rows: &RecordBatch,
         weight: i64,
         start: Option<&Subtotal>,
-    ) -> Result<Evaluated, String> {
-        let keys = window.peers.encode(rows).map_err(|error| error.to_string())?;
+    ) -> Option<Evaluated> {
+        let keys = window.peers.encode(rows).ok()?;
         let mut evaluated = Evaluated::default();
         let mut state = start.map(|start| start.state.clone());
         let mut first = 0;
@@ -243,26 +240,9 @@ impl RunningTotals {
                 continue;
             }
 
-            let attempt = |peers: &[usize]| -> Result<(Changes, Vec<ArrayRef>), String> {
-                let chunk = rows.slice(first, peers.iter().sum());
-                let (values, reached) =
-                    self.resume(state.as_deref(), &chunk, peers).map_err(|error| error.reason)?;
-                let part = window.extended(&chunk, values, vec![weight; chunk.num_rows()]);
-                Ok((part.map_err(|error| error.to_string())?, reached))
-            };
-            let (part, reached) = match attempt(&peers) {
-                Ok(outcome) => outcome,
-                Err(reason) if self.fails_onwards => {
-                    // Keep the groups before the first that fails.
-                    let sound = (1..peers.len()).rev().find_map(|end| attempt(&peers[..end]).ok());
-                    let kept = sound.as_ref().map_or(0, |(part, _)| part.len());
-                    evaluated.parts.extend(sound.map(|(part, _)| part));
-                    evaluated.failure = Some((reason, rows.num_rows() - first - kept));
-                    break;
-                }
-                Err(reason) => return Err(reason),
-            };
-            evaluated.parts.push(part);
+            let chunk = rows.slice(first, count);
+            let (values, reached) = self.resume(state.as_deref(), &chunk, &peers).ok()?;
+            evaluated.parts.push(window.extended(&chunk, values, vec![weight; count]).ok()?);
             if SPACING <= count {
                 let key = keys.get(group.start).to_vec();
                 evaluated.subtotals.push(Subtotal { key, state: reached.clone() });
@@ -271,7 +251,7 @@ impl RunningTotals {
             first = group.end;
             peers.clear();
         }
-        Ok(evaluated)
+        Some(evaluated)
     }
 
     /// Like [`RunningTotal::resume`], for all functions. Returns their values and their states.

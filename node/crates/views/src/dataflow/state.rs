@@ -160,6 +160,11 @@ impl<'a> Space<'a> {
         Space { prefix, stored, pending: BTreeMap::new() }
     }
 
+    /// Returns the same space without the writes of this step.
+    pub fn unwritten(&self) -> Space<'a> {
+        Space::below(self.stored, self.prefix.clone())
+    }
+
     /// Returns the value of each key.
     pub fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
         let whole: Vec<Vec<u8>> = keys.iter().map(|key| [&self.prefix[..], key].concat()).collect();

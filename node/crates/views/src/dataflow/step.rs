@@ -99,6 +99,16 @@ impl<'a> Purpose<'a> {
         if let Purpose::Advance(supplied) = self { Some(supplied) } else { None }
     }
 
+    /// Returns true if the step has input for which the deferred work waits.
+    fn postpones(self, events: &[RecordBatch], progress: &Progress) -> bool {
+        let has_input = match self {
+            Purpose::Advance(supplied) => !events.is_empty() || !supplied.changes.is_empty(),
+            Purpose::Erase(revision) => revision.has_found_rows(),
+            Purpose::Replay(_) => true,
+        };
+        has_input && progress.takes_input()
+    }
+
     /// Returns the stored rows that take the place of a node's changes in a succession.
     fn replayed(self, id: u16, node: &Node) -> Option<Changes> {
         let Purpose::Replay(replay) = self else { return None };
@@ -159,7 +169,7 @@ impl<'a> Purpose<'a> {
 /// totals but not its frontiers.
 ///
 /// While `progress` has [deferred](Progress::deferred) work, a step does a slice of that instead.
-/// It must then get no events, and the same time.
+/// It must then get no batches and the same time, unless it [takes input](Progress::takes_input).
 ///
 /// # Errors
 /// See [`StepError`]. `progress` must then be discarded.
@@ -208,7 +218,7 @@ pub(super) fn step_with(
     }
     let mut writes = Writes::default();
     let mut lent = Writes::default();
-    let resumed = progress.deferred.last().copied();
+    let resumed = progress.next_resumed().filter(|_| !purpose.postpones(events, progress));
     let mut crossings = Crossings::new(graph, purpose.supplied());
     let mut expiring = Expiring::begin(graph, stored, progress, &mut writes, &mut context)?;
 
@@ -293,7 +303,9 @@ pub(super) fn step_with(
                 &mut deferred,
                 &mut context,
             )?,
-            operator if purpose.restorer().is_some_and(|it| it.refills(id.into())) => {
+            operator
+                if !is_resumed && purpose.restorer().is_some_and(|it| it.refills(id.into())) =>
+            {
                 let eraser = purpose.restorer().expect("the guard has found it");
                 let node = (id.into(), operator);
                 eraser.refill(node, inputs[0], &mut spaces, &mut deferred, &mut context)?
@@ -302,12 +314,19 @@ pub(super) fn step_with(
                 group.merge(inputs[0], &mut spaces, &mut context)?
             }
             Operator::Group(group) => group.apply(inputs[0], &mut spaces, &mut context)?,
-            Operator::Window(window) if is_resumed => {
-                window.resume(&mut spaces[0], &mut deferred, &mut context)?
-            }
-            Operator::Window(window) => {
-                window.apply(inputs[0], &mut spaces, &mut deferred, &mut context)?
-            }
+            Operator::Window(window) if is_resumed => window.resume(
+                (id, &mut progress.spills),
+                &mut spaces,
+                &mut deferred,
+                &mut context,
+            )?,
+            Operator::Window(window) => window.accept(
+                (id, &mut progress.spills),
+                inputs[0],
+                &mut spaces,
+                &mut deferred,
+                &mut context,
+            )?,
         };
         limits.mutant.inspect(|mutant| mutant(&node.operator, &mut output));
 

@@ -16,7 +16,6 @@ use std::ops::ControlFlow;
 use alluvium_core::ids::StreamId;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::Time;
-use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 
 use super::changes::Changes;
@@ -206,6 +205,12 @@ impl Succession {
         self.tasks.is_empty() && self.progress.deferred.is_empty()
     }
 
+    /// Returns false if the next step does deferred work.
+    #[must_use]
+    pub fn takes_entries(&self) -> bool {
+        !self.tasks.is_empty() && self.progress.takes_input()
+    }
+
     /// Does a slice of the deferred work, or else takes up to `entries_max` former entries.
     ///
     /// # Errors
@@ -217,7 +222,7 @@ impl Succession {
         entries_max: usize,
         limits: &Limits,
     ) -> Result<Writes, StepError> {
-        let task = if self.progress.deferred.is_empty() { self.tasks.pop_front() } else { None };
+        let task = if self.takes_entries() { self.tasks.pop_front() } else { None };
         let mut replay = Replay { rows: None, quarantined: BTreeMap::new(), idle: &self.idle };
         let (start, end, node, contents) = match task {
             None => {
@@ -290,9 +295,7 @@ fn run(
     limits: &Limits,
 ) -> Result<Writes, StepError> {
     let GraphState { graph, stored } = own;
-    let sources = graph.nodes.iter().filter(|node| matches!(node.operator, Operator::Source(_)));
-    let events = Vec::from_iter(sources.map(|node| RecordBatch::new_empty(node.schema.clone())));
-    let stepped = step_with(graph, &events, purpose, stored, progress, limits)?;
+    let stepped = step_with(graph, &[], purpose, stored, progress, limits)?;
 
     // The first step after the succession defers the sweep again.
     progress.deferred.remove(&SWEEP);

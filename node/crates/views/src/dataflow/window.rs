@@ -22,7 +22,8 @@
 //! - If every function has a bounded `reach`, the versions are those of the `neighbourhood` of a
 //!   change, and not of its whole partition.
 //! - If all are `running` totals, the versions begin at the last subtotal before a change.
-//! - A `reranking` that exceeds a slice goes on in later steps.
+//! - Versions that exceed a slice `spill`, and are evaluated in later steps. So do those on which a
+//!   function fails, so that one piece of code decides what is quarantined, and for which reason.
 //!
 //! ```text
 //! key: partition | sort keys | other columns      value: copies | length of the first two parts
@@ -40,12 +41,11 @@ use super::context::{Context, StepError};
 use super::deferred::Deferred;
 use super::fingerprint::keys_text;
 use super::neighbourhood::Frames;
-use super::pass::{Pass, PassEnd, ShownRows};
-use super::reranking;
+use super::pass::{Pass, ShownRows};
 use super::running::RunningTotals;
-use super::state::{Copies, ENTRY_OVERHEAD, Space};
+use super::spill::{WindowFunction, Work};
+use super::state::{Copies, Space};
 use crate::fingerprint::list;
-use crate::fold::Evaluate;
 
 /// The rows of each partition that the result shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ pub enum Functions {
     /// Only ranks, or no function at all. A row is reported only if its ranks change.
     Ranks(Vec<Rank>),
     /// Functions that are evaluated on all rows of a partition, in order.
-    Others(Vec<Arc<dyn Evaluate>>),
+    Others(Vec<Arc<dyn WindowFunction>>),
     /// Functions that read only the rows near their own. The bound must be [`Bound::ALL`].
     Frames(Frames),
     /// Aggregates of all rows up to their own. The bound must be [`Bound::ALL`].
@@ -214,46 +214,31 @@ impl Window {
         let changes = keys.changes(&sorted);
 
         // Retract the old versions and insert the new ones.
+        let before = context.clone();
         let output = match &self.functions {
             Functions::Frames(frames) => frames.apply(self, &changes, &mut spaces[0], context)?,
             Functions::Running(running) => running.apply(self, &changes, spaces, context)?,
             Functions::Others(functions) => {
-                let versions = self.versions(&changes, &mut spaces[0], context.bytes_left())?;
-                let versions = versions.ok_or(StepError::TooLarge)?;
-                context.spend_on_group(bytes_of(&versions))?;
-                self.evaluate(functions, &versions, context)?
-            }
-            Functions::Ranks(ranks) => {
-                // A step without slices cannot defer, and is tried again with fewer events.
-                let has_slices = context.slice_bytes() != usize::MAX;
-                let limit = if has_slices { context.slice_bytes() } else { context.bytes_left() };
-                match self.versions(&changes, &mut spaces[0], limit)? {
-                    Some(versions) => self.ranked(ranks, &versions, context)?,
-                    None if has_slices => {
-                        reranking::defer(sorted, deferred);
-                        return Ok(Changes::none(&self.output.schema));
-                    }
-                    None => return Err(StepError::TooLarge),
+                match self.versions(&changes, &mut spaces[0], context)? {
+                    Some(versions) => self.evaluate(functions, &versions)?,
+                    None => None,
                 }
             }
+            Functions::Ranks(ranks) => {
+                let versions = self.versions(&changes, &mut spaces[0], context)?;
+                versions.map(|versions| self.ranked(ranks, &versions)).transpose()?
+            }
+        };
+
+        // Undo an attempt that must spill.
+        let Some(output) = output else {
+            *context = before;
+            spaces[0] = spaces[0].unwritten();
+            Work::collecting(deferred)?.add(&changes)?;
+            return Ok(Changes::none(&self.output.schema));
         };
 
         // The rows that the versions share cancel.
-        Ok(self.output.consolidate(&output)?.changes)
-    }
-
-    /// Does a slice of the deferred work, and returns its changes of the result.
-    pub(super) fn resume(
-        &self,
-        space: &mut Space<'_>,
-        deferred: &mut Deferred<'_>,
-        context: &mut Context<'_>,
-    ) -> Result<Changes, StepError> {
-        let Functions::Ranks(ranks) = &self.functions else {
-            unreachable!("only a ranking defers work")
-        };
-        let version = reranking::resume(self, space, deferred, context)?;
-        let output = self.ranked(ranks, &[version], context)?;
         Ok(self.output.consolidate(&output)?.changes)
     }
 
@@ -263,23 +248,24 @@ impl Window {
     }
 
     /// Stores changes, and returns both versions of each partition that they alter. Returns `None`,
-    /// and stores nothing, if the versions exceed `bytes_max`.
+    /// and stores nothing, if they must spill.
     fn versions(
         &self,
         changes: &[Change<'_>],
         space: &mut Space<'_>,
-        bytes_max: usize,
+        context: &mut Context<'_>,
     ) -> Result<Option<Vec<Version>>, StepError> {
         // The partitions ascend, so one cursor serves them all.
         let mut versions = Vec::new();
-        let mut pass = Pass::new(self, bytes_max);
+        let mut pass = Pass::new(self);
         let mut cursor = space.cursor(changes[changes.len() - 1].partition);
         for run in by_partition(changes) {
-            if let PassEnd::Full(_) = pass.run(&mut cursor, run[0].partition, run)? {
+            if !pass.run(&mut cursor, run[0].partition, run, self.spill_bytes(run, context))? {
                 return Ok(None);
             }
             let [before, after] = std::mem::take(&mut pass.shown);
             if after != before {
+                context.spend(pass.footprint.bytes())?;
                 versions.push(Version { rows: before, weight: -1 });
                 versions.push(Version { rows: after, weight: 1 });
             }
@@ -294,13 +280,7 @@ impl Window {
 
     /// Returns each copy of the rows of some versions, with the ranks that the pass has computed
     /// and the weight of its version.
-    fn ranked(
-        &self,
-        ranks: &[Rank],
-        versions: &[Version],
-        context: &mut Context<'_>,
-    ) -> Result<Changes, StepError> {
-        context.spend(bytes_of(versions))?;
+    fn ranked(&self, ranks: &[Rank], versions: &[Version]) -> Result<Changes, StepError> {
         let copies = || {
             versions.iter().flat_map(|version| {
                 version.rows.iter().flat_map(move |(_, ranked)| {
@@ -317,14 +297,13 @@ impl Window {
     }
 
     /// Returns each copy of the rows of some versions, with the values of the functions and the
-    /// weight of its version.
+    /// weight of its version. Returns `None` if a function fails.
     fn evaluate(
         &self,
-        functions: &[Arc<dyn Evaluate>],
+        functions: &[Arc<dyn WindowFunction>],
         versions: &[Version],
-        context: &mut Context<'_>,
-    ) -> Result<Changes, StepError> {
-        // The functions see one version at a time. A failure quarantines all of its rows.
+    ) -> Result<Option<Changes>, StepError> {
+        // The functions see one version at a time.
         let rows = self.decode(versions)?;
         let mut parts = Vec::with_capacity(versions.len());
         let mut start = 0;
@@ -332,12 +311,15 @@ impl Window {
             let count: usize = version.rows.iter().map(|(_, ranked)| ranked.copies as usize).sum();
             let partition = rows.slice(start, count);
             start += count;
-            match self.with_functions(functions, &partition, version.weight) {
-                Ok(part) => parts.push(part),
-                Err(reason) => context.quarantine(&reason, version.weight * count as i64),
-            }
+            let values = functions.iter().map(|function| function.evaluate(&partition).ok());
+            let extend =
+                |values| self.extended(&partition, values, vec![version.weight; count]).ok();
+            let Some(part) = values.collect::<Option<_>>().and_then(extend) else {
+                return Ok(None);
+            };
+            parts.push(part);
         }
-        Ok(Changes::concat(&self.output.schema, parts)?)
+        Ok(Some(Changes::concat(&self.output.schema, parts)?))
     }
 
     /// Returns a row for each copy, because copies can differ in a function's value.
@@ -345,21 +327,6 @@ impl Window {
         let rows = versions.iter().flat_map(|version| &version.rows);
         let copies = rows.flat_map(|(row, ranked)| (0..ranked.copies).map(move |_| row.as_slice()));
         self.rows.decode(copies)
-    }
-
-    /// Returns the output for one version of a partition, or the reason to quarantine it.
-    fn with_functions(
-        &self,
-        functions: &[Arc<dyn Evaluate>],
-        partition: &RecordBatch,
-        weight: i64,
-    ) -> Result<Changes, String> {
-        let mut values = Vec::with_capacity(functions.len());
-        for function in functions {
-            values.push(function.evaluate(partition).map_err(|error| error.reason)?);
-        }
-        let weights = vec![weight; partition.num_rows()];
-        self.extended(partition, values, weights).map_err(|error| error.to_string())
     }
 
     /// Returns the output for input rows and the values of the functions.
@@ -392,14 +359,4 @@ pub(super) fn by_partition<'a, 'b>(
     changes: &'a [Change<'b>],
 ) -> impl Iterator<Item = &'a [Change<'b>]> {
     changes.chunk_by(|one, other| one.partition == other.partition)
-}
-
-/// Returns the memory that one copy of a row takes while it is evaluated.
-pub(super) fn copy_bytes(row: &[u8]) -> usize {
-    ENTRY_OVERHEAD + 2 * row.len()
-}
-
-fn bytes_of(versions: &[Version]) -> usize {
-    let rows = versions.iter().flat_map(|version| &version.rows);
-    rows.map(|(row, ranked)| copy_bytes(row) * ranked.copies as usize).sum()
 }

@@ -164,7 +164,12 @@ fn optimize(
     if options.horizon_delay().is_some() {
         query = as_of_ahead::rewrite(sessions::rewrite(query)?)?;
     }
-    Ok(timers::separate(prepare::prepare(state, query)?)?)
+    let mut plan = prepare::prepare(state, query)?;
+    // The nodes of cluster version 10 must agree on the plan of such a shard.
+    if !options.has_filtered_shards() {
+        plan = windows::divide(plan, state)?;
+    }
+    Ok(timers::separate(plan)?)
 }
 
 /// Returns the empty graph of a view.

@@ -22,12 +22,14 @@ use datafusion::logical_expr::{
 };
 
 use super::builder::{Builder, Edge, column_of};
-use super::session_markers::{MARKED_FIRST, MARKED_LAST, marked_sessions};
+use super::session_markers::{MARKED_FIRST, MARKED_LAST, marked_sessions, marks_of};
 use super::windows::function_of;
 
 pub(super) const TIME: &str = "_session_time";
 pub(super) const FIRST: &str = "_session_first";
 pub(super) const LAST: &str = "_session_last";
+
+pub(super) const NO_TIMESTAMP: &str = "session takes a TIMESTAMP or TIMESTAMPTZ";
 
 /// The window function for one end of a session. Its arguments are the time and the gap, which is
 /// there for the fingerprint.
@@ -57,6 +59,11 @@ pub(super) fn session_end(name: &str, gap: i64) -> Option<WindowUDF> {
 /// Returns the gap of a function for the end of a session.
 pub(super) fn gap_of(function: &WindowUDF) -> Option<i64> {
     function.inner().downcast_ref::<SessionEnd>().map(|end| end.gap)
+}
+
+/// Returns true if an event continues the session of the one before it.
+pub(super) fn is_near(before: Option<i64>, time: Option<i64>, gap: i64) -> bool {
+    before.zip(time).is_some_and(|(before, time)| time.saturating_sub(before) < gap)
 }
 
 /// Rewrites the aggregates that group by one session.
@@ -178,23 +185,16 @@ impl WindowUDFImpl for SessionEnd {
 impl PartitionEvaluator for SessionEnd {
     fn evaluate_all(&mut self, values: &[ArrayRef], _: usize) -> Result<ArrayRef> {
         let Some(times) = values[0].as_primitive_opt::<TimestampMicrosecondType>() else {
-            return exec_err!("session takes a TIMESTAMP or TIMESTAMPTZ");
+            return exec_err!("{NO_TIMESTAMP}");
         };
         if matches!(self.name, MARKED_FIRST | MARKED_LAST) {
-            let marks = values[2].as_primitive_opt().zip(values[3].as_boolean_opt());
-            let Some((lasts, is_event)) = marks else {
-                return exec_err!("a marker has other types");
-            };
             let end = |(first, last)| if self.name == MARKED_FIRST { first } else { last };
-            let sessions = marked_sessions(times, lasts, is_event, self.gap);
+            let sessions = marked_sessions(times, marks_of(values)?, self.gap);
             let ends = TimestampMicrosecondArray::from_iter(sessions.iter().map(|it| it.map(end)));
             return Ok(Arc::new(ends.with_timezone_opt(times.timezone())));
         }
-        let is_near = |before: &Option<i64>, time: &Option<i64>| {
-            before.zip(*time).is_some_and(|(before, time)| time.saturating_sub(before) < self.gap)
-        };
         let mut ends = Vec::new();
-        for session in Vec::from_iter(times).chunk_by(is_near) {
+        for session in Vec::from_iter(times).chunk_by(|one, next| is_near(*one, *next, self.gap)) {
             let end = if self.name == FIRST { session[0] } else { session[session.len() - 1] };
             ends.extend(std::iter::repeat_n(end, session.len()));
         }

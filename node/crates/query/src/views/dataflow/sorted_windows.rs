@@ -35,6 +35,12 @@ pub(super) struct SortedWindow {
 impl Reads {
     pub fn of(functions: &Functions) -> Reads {
         match functions {
+            // A horizon frees by rows and by times, but not by groups.
+            Functions::Frames(frames)
+                if frames.reach.before.groups != 0 || frames.reach.after.groups != 0 =>
+            {
+                Reads::All
+            }
             Functions::Frames(frames) => Reads::Near(frames.reach),
             Functions::Ranks(_) => Reads::Earlier,
             Functions::Running(_) => Reads::Running,

@@ -1,18 +1,23 @@
 //! Translates window functions and `LIMIT`, and recognizes top-N queries.
 //!
 //! `reach` finds the functions that read only the rows near their own, and `frames` compiles them.
-//! `running` compiles those that can go on from a subtotal.
+//! `running` compiles those that can go on from a subtotal, and `mixed` keeps the two kinds apart.
+//! `streams` evaluates any function on rows that are not in memory.
 
 mod frames;
+mod mixed;
 mod moving_sum;
 mod reach;
 mod running;
+mod streams;
 
 use std::sync::Arc;
 
 use alluvium_dataflow::plan::Note;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Bound, Functions, Operator, Rank, SortKey, Window, nullable};
+use alluvium_views::dataflow::{
+    self, Bound, Functions, Operator, Rank, SortKey, ValueStream, Window, nullable,
+};
 use alluvium_views::fold::{Derivation, Evaluate, EvaluateError};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, SchemaRef};
@@ -33,6 +38,7 @@ use super::sorted_windows::{Reads, SortedWindow};
 use crate::views::evaluate_error;
 use crate::views::fold::maintained_part::Physical;
 
+pub(super) use self::mixed::divide;
 pub(super) use self::moving_sum::MovingSum;
 pub(super) use self::reach::reach_of;
 
@@ -48,7 +54,9 @@ const CHOOSING: &[&str] =
 #[derive(Debug)]
 struct OverPartition {
     function: Arc<dyn WindowExpr>,
+    call: WindowFunction,
     arguments: Vec<Physical>,
+    filter: Option<Physical>,
     /// True if the value is a constant, or the first argument of some row.
     chooses: bool,
 }
@@ -65,6 +73,17 @@ impl Evaluate for OverPartition {
     fn derivation(&self, column: usize) -> Derivation {
         let chosen = self.arguments.first().filter(|first| self.chooses && first.reads(column));
         chosen.map_or(Derivation::Unknown, |first| first.derivation(column))
+    }
+}
+
+impl dataflow::WindowFunction for OverPartition {
+    fn stream(&self) -> Result<Box<dyn ValueStream>, EvaluateError> {
+        self.stream_from(None)
+    }
+
+    fn has_large_values(&self) -> bool {
+        let is_small = |result: &DataType| result.is_primitive() || *result == DataType::Boolean;
+        !self.chooses && self.function.field().is_ok_and(|field| !is_small(field.data_type()))
     }
 }
 
@@ -196,17 +215,24 @@ impl Builder<'_> {
         &self,
         exprs: &[Expr],
         columns: &DFSchema,
-    ) -> Result<Vec<Arc<dyn Evaluate>>, SqlError> {
+    ) -> Result<Vec<Arc<dyn dataflow::WindowFunction>>, SqlError> {
+        exprs.iter().map(|expr| Ok(Arc::new(self.window_function(expr, columns)?) as _)).collect()
+    }
+
+    fn window_function(&self, expr: &Expr, columns: &DFSchema) -> Result<OverPartition, SqlError> {
+        let Some(call) = function_of(expr) else {
+            return Err(SqlError::internal(format!("{expr} is not a window function")));
+        };
         let context = PhysicalPlanningContext::default();
-        let mut functions: Vec<Arc<dyn Evaluate>> = Vec::new();
-        for expr in exprs {
-            let props = self.state.execution_props();
-            let function = create_window_expr(expr, columns, props, &context)?;
-            let arguments = function.expressions().into_iter().map(Physical).collect();
-            let chooses = function_of(expr).is_some_and(|it| CHOOSING.contains(&it.fun.name()));
-            functions.push(Arc::new(OverPartition { function, arguments, chooses }));
-        }
-        Ok(functions)
+        let function = create_window_expr(expr, columns, self.state.execution_props(), &context)?;
+        let filter = call.params.filter.as_deref().cloned();
+        Ok(OverPartition {
+            arguments: function.expressions().into_iter().map(Physical).collect(),
+            filter: filter.map(|it| Physical::new(self.state, it, columns)).transpose()?,
+            chooses: CHOOSING.contains(&call.fun.name()),
+            call: call.clone(),
+            function,
+        })
     }
 
     fn add_window(&mut self, input: (Edge, &DFSchema), spec: Spec<'_>) -> Result<Edge, SqlError> {

@@ -21,6 +21,7 @@ const RECOMPUTED: [&str; 7] = ["bit_and", "bit_or", "corr", "covar", "regr_", "s
 const UTC: [&str; 2] = ["UTC", "+00:00"];
 
 const DAY_NANOS: u128 = 86_400 * 1_000_000_000;
+const MONTH_DAYS_MAX: u128 = 31;
 
 /// Returns the widest reach of some functions, if all have one.
 pub(crate) fn reach_of(exprs: &[Expr], columns: &DFSchema) -> Option<Reach> {
@@ -40,7 +41,7 @@ pub(super) fn whole_digits(data_type: &DataType) -> Option<i16> {
     }
 }
 
-fn of_call(call: &WindowFunction, columns: &DFSchema) -> Option<Reach> {
+pub(super) fn of_call(call: &WindowFunction, columns: &DFSchema) -> Option<Reach> {
     if let WindowFunctionDefinition::AggregateUDF(_) = call.fun {
         return slides_exactly(call, columns)?.then(|| of_frame(call, columns)).flatten();
     }
@@ -83,7 +84,7 @@ fn of_shift(call: &WindowFunction) -> Option<Reach> {
     };
 
     // A negative offset reverses the direction.
-    let extent = Extent { rows: offset.unsigned_abs(), distance: None };
+    let extent = Extent { rows: offset.unsigned_abs(), ..Extent::default() };
     if (call.fun.name() == "lag") == (0 <= offset) {
         Some(Reach { before: extent, ..Reach::default() })
     } else {
@@ -105,6 +106,10 @@ fn of_frame(call: &WindowFunction, columns: &DFSchema) -> Option<Reach> {
             WindowFrameBound::CurrentRow => {}
             WindowFrameBound::Following(offset) => {
                 bounded.after = extent_of(call, Some(offset), columns)?;
+                // Such a bound can stay where an earlier row has moved it; see `of_interval`.
+                if matches!(offset, ScalarValue::IntervalMonthDayNano(Some(it)) if it.months != 0) {
+                    bounded.before = bounded.after;
+                }
             }
         }
         reach = reach.widest(bounded);
@@ -122,7 +127,7 @@ fn extent_of(
     match call.params.window_frame.units {
         WindowFrameUnits::Rows => {
             let rows = offset.map_or(Some(0), integer_of)?;
-            Some(Extent { rows: rows.try_into().ok()?, distance: None })
+            Some(Extent { rows: rows.try_into().ok()?, ..Extent::default() })
         }
         WindowFrameUnits::Range => {
             let keys = range_keys(call, columns)?;
@@ -131,9 +136,13 @@ fn extent_of(
                 (Some(offset), [key]) => distance_of(offset, key)?,
                 _ => return None,
             };
-            Some(Extent { rows: 0, distance: Some(distance) })
+            Some(Extent { distance: Some(distance), ..Extent::default() })
         }
-        WindowFrameUnits::Groups => None,
+        WindowFrameUnits::Groups => {
+            range_keys(call, columns).filter(|keys| !keys.is_empty())?;
+            let groups = offset.map_or(Some(0), integer_of)?.try_into().ok()?;
+            Some(Extent { rows: 0, groups, distance: Some(0) })
+        }
     }
 }
 
@@ -161,9 +170,11 @@ fn distance_of(offset: &ScalarValue, key: &DataType) -> Option<u128> {
     }
 }
 
-/// Adding months, or days where clocks change, can reverse the order of two times.
+/// Adding days where clocks change can reverse the order of two times, or fail. Adding months
+/// reverses only times in the last days of one month, which are within each other's reach.
 fn of_interval(interval: &IntervalMonthDayNano, key: &DataType) -> Option<u128> {
-    let has_even_days = |zone: &str| interval.days == 0 || UTC.contains(&zone);
+    let has_even_days =
+        |zone: &str| (interval.months, interval.days) == (0, 0) || UTC.contains(&zone);
     let unit_nanos: u128 = match key {
         DataType::Date32 => DAY_NANOS,
         DataType::Timestamp(unit, zone) if zone.as_deref().is_none_or(has_even_days) => {
@@ -176,12 +187,13 @@ fn of_interval(interval: &IntervalMonthDayNano, key: &DataType) -> Option<u128> 
         }
         _ => return None,
     };
-    let days = u128::try_from(interval.days).ok()?;
+    let months = u128::try_from(interval.months).ok()?;
+    let days = MONTH_DAYS_MAX * months + u128::try_from(interval.days).ok()?;
     let nanos = u128::try_from(interval.nanoseconds).ok()?;
-    (interval.months == 0).then(|| (days * DAY_NANOS + nanos).div_ceil(unit_nanos))
+    Some((days * DAY_NANOS + nanos).div_ceil(unit_nanos))
 }
 
-fn integer_of(value: &ScalarValue) -> Option<i64> {
+pub(super) fn integer_of(value: &ScalarValue) -> Option<i64> {
     match value.cast_to(&DataType::Int64) {
         Ok(ScalarValue::Int64(integer)) if value.data_type().is_integer() => integer,
         _ => None,

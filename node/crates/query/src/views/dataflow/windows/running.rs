@@ -6,7 +6,7 @@
 use std::iter::repeat_n;
 
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{RunningTotal, RunningTotals};
+use alluvium_views::dataflow::{RunningTotal, RunningTotals, ValueStream};
 use alluvium_views::fold::{Evaluate, EvaluateError};
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::filter;
@@ -14,25 +14,21 @@ use arrow::datatypes::{DataType, FieldRef};
 use datafusion::common::cast::as_boolean_array;
 use datafusion::common::{DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::expr::WindowFunction;
-use datafusion::logical_expr::physical_planning_context::PhysicalPlanningContext;
 use datafusion::logical_expr::{Expr, ExprSchemable, WindowFrameBound, WindowFrameUnits};
 use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::window::PlainAggregateWindowExpr;
-use datafusion::physical_planner::create_window_expr;
 
 use super::reach::range_keys;
-use super::{CHOOSING, function_of};
+use super::{OverPartition, function_of};
 use crate::views::dataflow::builder::{Builder, unstorable};
 use crate::views::evaluate_error;
-use crate::views::fold::maintained_part::Physical;
 
 /// One call.
 #[derive(Debug)]
 struct Running {
     aggregate: AggregateFunctionExpr,
     state_fields: Vec<FieldRef>,
-    filter: Option<Physical>,
-    chosen_argument: Option<Physical>,
+    window: OverPartition,
     /// True for a `RANGE` frame, which ends after the last peer of a row.
     includes_peers: bool,
 }
@@ -44,25 +40,21 @@ impl Builder<'_> {
         exprs: &[Expr],
         columns: &DFSchema,
     ) -> Result<Option<RunningTotals>, SqlError> {
-        let context = PhysicalPlanningContext::default();
         let mut functions: Vec<Box<dyn RunningTotal>> = Vec::new();
         for expr in exprs {
             let Some(call) = function_of(expr).filter(|call| is_running(call, columns)) else {
                 return Ok(None);
             };
-            let window = create_window_expr(expr, columns, self.state.execution_props(), &context)?;
-            let Some(plain) = window.as_any().downcast_ref::<PlainAggregateWindowExpr>() else {
+            let window = self.window_function(expr, columns)?;
+            let Some(plain) = window.function.as_any().downcast_ref::<PlainAggregateWindowExpr>()
+            else {
                 return Ok(None);
             };
             let aggregate = plain.get_aggregate_expr().clone();
-            let filter = call.params.filter.as_deref().cloned();
-            let filter = filter.map(|filter| Physical::new(self.state, filter, columns));
-            let chooses = CHOOSING.contains(&call.fun.name());
             functions.push(Box::new(Running {
-                chosen_argument: aggregate.expressions().pop().filter(|_| chooses).map(Physical),
                 state_fields: aggregate.state_fields()?,
                 aggregate,
-                filter: filter.transpose()?,
+                window,
                 includes_peers: call.params.window_frame.units == WindowFrameUnits::Range,
             }));
         }
@@ -74,7 +66,7 @@ impl Builder<'_> {
 
 /// Returns true if a call aggregates all rows up to the current one, and has a small state from
 /// which it can go on exactly.
-fn is_running(call: &WindowFunction, columns: &DFSchema) -> bool {
+pub(super) fn is_running(call: &WindowFunction, columns: &DFSchema) -> bool {
     let frame = &call.params.window_frame;
     let has_known_peers = match frame.units {
         WindowFrameUnits::Rows => true,
@@ -135,7 +127,11 @@ impl RunningTotal for Running {
     }
 
     fn chosen_argument(&self) -> Option<&dyn Evaluate> {
-        Some(self.chosen_argument.as_ref()?)
+        Some(self.window.arguments.first().filter(|_| self.window.chooses)?)
+    }
+
+    fn stream(&self, state: Option<&[ArrayRef]>) -> Result<Box<dyn ValueStream>, EvaluateError> {
+        self.window.stream_from(state)
     }
 
     fn resume(
@@ -144,7 +140,7 @@ impl RunningTotal for Running {
         rows: &RecordBatch,
         peers: &[usize],
     ) -> Result<(ArrayRef, Vec<ArrayRef>), EvaluateError> {
-        let mask = self.filter.as_ref().map(|filter| filter.evaluate(rows)).transpose()?;
+        let mask = self.window.filter.as_ref().map(|filter| filter.evaluate(rows)).transpose()?;
         let lengths = if self.includes_peers { peers.to_vec() } else { vec![1; rows.num_rows()] };
         let outcome = self.accumulate(state, rows, mask.as_ref(), &lengths);
         outcome.map_err(|error| evaluate_error::from_sql(error.into()))

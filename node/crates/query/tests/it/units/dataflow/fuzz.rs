@@ -5,7 +5,7 @@ use alluvium_dataflow::feed::Update;
 use alluvium_dataflow::request::{ShardId, ShardRequest, decode_update, encode_update};
 use alluvium_dataflow::round_request::{Delivery, Report};
 use alluvium_dataflow::snapshot_request::{Grant, Page};
-use alluvium_views::dataflow::{Block, Journal, JournalEntry, KeyRange, Links, Progress};
+use alluvium_views::dataflow::{Block, Bookmark, Journal, JournalEntry, KeyRange, Links, Progress};
 use cluster_fuzz::Target;
 
 use crate::stored_plans::{reencoder, with_all_kinds, with_parts};
@@ -23,6 +23,7 @@ fn shard_request() {
     seeds.push(Block::Entries(vec![(&[1], Some(&[2]))]).encode());
     seeds.push(Progress { round: Some(Box::default()), ..Progress::default() }.encode());
     seeds.push(Progress::default().encode());
+    seeds.push(Bookmark::default().encode());
     let links = Links { journal: Some(Journal::new(7)), borrowing: [1].into(), ..Links::default() };
     seeds.push(Progress { links, ..Progress::default() }.encode());
     let entry = [&[9; 16][..], &[1, 0, 0, 0], &[255; 8], &[2, 0, 0, 0, 1, 5]].concat();
@@ -56,6 +57,9 @@ fn shard_request() {
         if let Ok(entry) = JournalEntry::decode(input) {
             let rows: usize = entry.rows.iter().map(|(_, row)| 12 + row.len()).sum();
             assert_eq!(20 + rows, input.len());
+        }
+        if let Ok(bookmark) = Bookmark::decode(input) {
+            assert_eq!(bookmark.encode(), input);
         }
         if let Ok(progress) = Progress::decode(input) {
             assert_eq!(Progress::decode(&progress.encode()), Ok(progress));

@@ -1,0 +1,76 @@
+"""Window functions over a key whose rows exceed a step, in a node with little memory."""
+
+import re
+import unittest
+from pathlib import Path
+
+from federation.servers import Node, until
+
+BUDGET_MB = 256
+ROWS = 100_000
+CALLS = {
+    "running": "sum(cents) OVER (ORDER BY id)",
+    "shares": "cents / sum(cents::float8) OVER ()",
+    "moving": "min(cents) OVER (ORDER BY id RANGE 80000 PRECEDING)",
+}
+
+
+class LargeWindows(unittest.TestCase):
+    def assert_views(self, node: Node) -> None:
+        for view, call in CALLS.items():
+            expected = node.sql(f"SELECT id, {call} FROM orders ORDER BY id")
+            self.assertTrue(node.sql(f"SELECT * FROM {view} ORDER BY id") == expected, view)
+        self.assert_budget(node)
+
+    def assert_budget(self, node: Node) -> None:
+        status = Path(f"/proc/{node.process.pid}/status").read_text()
+        [peak_kb] = re.findall(r"VmHWM:\s+(\d+)", status)
+        self.assertLess(int(peak_kb) / 1000, 1.5 * BUDGET_MB)
+
+    def test_an_early_row_changes_all_others_through_a_kill(self) -> None:
+        with Node(f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=10m") as node:
+            node.sql("CREATE STREAM orders (id BIGINT, cents BIGINT)")
+            for view, call in CALLS.items():
+                node.sql(f"CREATE MATERIALIZED VIEW {view} AS SELECT id, {call} AS y FROM orders")
+            node.sql(f"INSERT INTO orders SELECT n, n FROM generate_series(1, {ROWS}) g (n)")
+            self.assert_views(node)
+            node.sql("INSERT INTO orders VALUES (0, -7)")
+            node.kill()
+            node.start()
+            self.assert_views(node)
+
+    def test_one_large_value_is_chosen_for_every_row(self) -> None:
+        with Node(f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=10m") as node:
+            node.sql("CREATE STREAM mail (id BIGINT, body TEXT)")
+            best = "length(max(body) OVER (ORDER BY id))"
+            node.sql(f"CREATE MATERIALIZED VIEW v AS SELECT id, {best} AS n FROM mail")
+            node.sql("INSERT INTO mail SELECT n, 'a' FROM generate_series(1, 2000) g (n)")
+            self.assertEqual(node.sql("SELECT min(n) FROM v"), [(1,)])
+            node.sql("INSERT INTO mail VALUES (0, repeat('b', 100000))")
+            self.assertEqual(node.sql("SELECT min(n), count(*) FROM v"), [(100000, 2001)])
+            self.assert_budget(node)
+
+    def test_a_history_gains_a_window_and_loses_a_customer(self) -> None:
+        flags = f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=2m", "--segment-age=200ms"
+        node = self.enterContext(Node(*flags))
+        node.sql("CREATE STREAM orders (id BIGINT, customer TEXT) WITH (retention = '1 second')")
+        totals = """CREATE OR REPLACE MATERIALIZED VIEW totals WITH (dataflow = true) AS
+            SELECT id, customer, count(*) AS n {} FROM orders GROUP BY id, customer"""
+        node.sql(totals.format(""))
+        node.sql("""CREATE MATERIALIZED VIEW firsts AS SELECT * FROM (
+            SELECT *, row_number() OVER (ORDER BY id) AS place FROM orders) o WHERE place <= 20000""")
+        load = "INSERT INTO orders SELECT n, 'c' || n % 100 FROM generate_series({}, {}) g (n)"
+        node.sql(load.format(1, 20_000))
+        until(lambda: node.sql("SELECT count(*) FROM orders") == [(0,)])
+        node.sql("ALTER STREAM orders SET (retention = '1 day')")
+        node.sql(load.format(20_001, 21_000))
+
+        node.sql(totals.format(", count(*) OVER () AS everyone"))
+        until(lambda: not any(row[7] for row in node.sql("SHOW VIEWS")))
+        self.assertEqual(node.sql("SELECT DISTINCT everyone FROM totals"), [(21_000,)])
+
+        node.sql("DELETE FROM orders WHERE customer = 'c1'")
+        self.assertEqual(node.sql("SELECT DISTINCT everyone FROM totals"), [(20_790,)])
+        kept = [number for number in range(1, 21_001) if number % 100 != 1][:20_000]
+        found = node.sql("SELECT place, id FROM firsts ORDER BY place")
+        self.assertTrue(found == list(enumerate(kept, 1)))
