@@ -13,11 +13,12 @@ const GROUPS: u64 = 100_000;
 const COLUMNS: &str = "(at TIMESTAMPTZ, id BIGINT, kind TEXT, amount BIGINT)";
 const ACCOUNTS: &str =
     "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT NOT NULL, name TEXT)";
-const STATEMENTS: [(&str, &str); 4] = [
+const STATEMENTS: [(&str, &str); 5] = [
     ("one-row `INSERT`", "INSERT INTO clicks VALUES (now(), :id, 'click', :id);"),
     ("one row of a view", postgres::READ),
     ("`SELECT` by key", "SELECT id, balance, name FROM accounts WHERE id = :id;"),
     ("`UPDATE` by key", "UPDATE accounts SET balance = balance + 1 WHERE id = :id;"),
+    ("`UPDATE` of one hot row", "UPDATE accounts SET balance = balance + 1 WHERE id = 7;"),
 ];
 
 /// Options of `bench prepared`.
