@@ -58,7 +58,8 @@ class LargeWindows(unittest.TestCase):
             SELECT id, customer, count(*) AS n {} FROM orders GROUP BY id, customer"""
         node.sql(totals.format(""))
         node.sql("""CREATE MATERIALIZED VIEW firsts AS SELECT * FROM (
-            SELECT *, row_number() OVER (ORDER BY id) AS place FROM orders) o WHERE place <= 20000""")
+            SELECT *, row_number() OVER (ORDER BY id) AS place FROM orders
+            ) o WHERE place <= 20000""")
         load = "INSERT INTO orders SELECT n, 'c' || n % 100 FROM generate_series({}, {}) g (n)"
         node.sql(load.format(1, 20_000))
         until(lambda: node.sql("SELECT count(*) FROM orders") == [(0,)])
@@ -74,3 +75,27 @@ class LargeWindows(unittest.TestCase):
         kept = [number for number in range(1, 21_001) if number % 100 != 1][:20_000]
         found = node.sql("SELECT place, id FROM firsts ORDER BY place")
         self.assertTrue(found == list(enumerate(kept, 1)))
+
+    def test_shards_lose_a_customer_whose_erasure_exceeds_a_step(self) -> None:
+        flags = f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=2m", "--segment-age=200ms"
+        node = self.enterContext(Node(*flags))
+        columns = "(id BIGINT, shop INT, customer TEXT)"
+        node.sql(f"CREATE STREAM orders {columns} WITH (retention = '1 second')")
+        node.sql(f"CREATE STREAM kept {columns}")
+        select = "SELECT id, customer, {} OVER (PARTITION BY shop ORDER BY id) AS y FROM orders"
+        queries = {
+            "running": select.format("sum(id)"),
+            "lagged": select.format("lag(id, 40)"),
+            "joined": """SELECT a.id, a.customer, b.customer AS first
+                FROM orders a JOIN orders b ON a.shop = b.shop AND b.id < 3""",
+        }
+        for view, query in queries.items():
+            node.sql(f"CREATE MATERIALIZED VIEW {view} WITH (shards = 2, replicas = 1) AS {query}")
+        rows = "SELECT n, 1, 'c' || n % 500 FROM generate_series(1, 18000) g (n)"
+        node.sql(f"INSERT INTO orders {rows}")
+        node.sql(f"INSERT INTO kept {rows} WHERE n % 500 <> 1")
+        until(lambda: node.sql("SELECT count(*) FROM orders") == [(0,)])
+        node.sql("DELETE FROM orders WHERE customer = 'c1'")
+        for view, query in queries.items():
+            expected = sorted(node.sql(query.replace("orders", "kept")))
+            self.assertTrue(sorted(node.sql(f"TABLE {view}")) == expected, view)
