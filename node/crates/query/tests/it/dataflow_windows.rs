@@ -148,18 +148,6 @@ async fn a_change_reads_only_the_rows_near_it() {
 }
 
 #[tokio::test]
-async fn a_new_last_row_reads_little_if_kinds_of_functions_share_a_window() {
-    let world = World::new();
-    let script = "CREATE STREAM s (t BIGINT); INSERT INTO s SELECT * FROM generate_series(1, 3000);
-        CREATE MATERIALIZED VIEW v AS SELECT t, lag(t) OVER w AS a, sum(t) OVER w AS b,
-          row_number() OVER w AS c FROM s WINDOW w AS (ORDER BY t)";
-    world.script(script).await;
-    let visited = visited_by(&world, "INSERT INTO s VALUES (4000)").await;
-    assert!(visited < 100, "{visited} rows were visited");
-    assert_eq!(world.rows("SELECT * FROM v WHERE t = 4000").await, "4000,3000,4505500,3001\n");
-}
-
-#[tokio::test]
 async fn a_long_partition_and_many_copies_fit_into_small_steps() {
     let world = World::new();
     world.host.restart_dataflows(200_000, 1_000);

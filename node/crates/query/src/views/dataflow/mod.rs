@@ -164,12 +164,7 @@ fn optimize(
     if options.horizon_delay().is_some() {
         query = as_of_ahead::rewrite(sessions::rewrite(query)?)?;
     }
-    let mut plan = prepare::prepare(state, query)?;
-    // The nodes of cluster version 10 must agree on the plan of such a shard.
-    if !options.has_filtered_shards() {
-        plan = windows::divide(plan, state)?;
-    }
-    Ok(timers::separate(plan)?)
+    Ok(timers::separate(prepare::prepare(state, query)?)?)
 }
 
 /// Returns the empty graph of a view.

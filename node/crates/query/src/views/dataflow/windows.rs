@@ -1,11 +1,10 @@
 //! Translates window functions and `LIMIT`, and recognizes top-N queries.
 //!
 //! `reach` finds the functions that read only the rows near their own, and `frames` compiles them.
-//! `running` compiles those that can go on from a subtotal, and `mixed` keeps the two kinds apart.
+//! `running` compiles those that can go on from a subtotal.
 //! `streams` evaluates any function on rows that are not in memory.
 
 mod frames;
-mod mixed;
 mod moving_sum;
 mod reach;
 mod running;
@@ -38,7 +37,6 @@ use super::sorted_windows::{Reads, SortedWindow};
 use crate::views::evaluate_error;
 use crate::views::fold::maintained_part::Physical;
 
-pub(super) use self::mixed::divide;
 pub(super) use self::moving_sum::MovingSum;
 pub(super) use self::reach::reach_of;
 

@@ -41,7 +41,7 @@ pub(super) fn whole_digits(data_type: &DataType) -> Option<i16> {
     }
 }
 
-pub(super) fn of_call(call: &WindowFunction, columns: &DFSchema) -> Option<Reach> {
+fn of_call(call: &WindowFunction, columns: &DFSchema) -> Option<Reach> {
     if let WindowFunctionDefinition::AggregateUDF(_) = call.fun {
         return slides_exactly(call, columns)?.then(|| of_frame(call, columns)).flatten();
     }

@@ -66,7 +66,7 @@ impl Builder<'_> {
 
 /// Returns true if a call aggregates all rows up to the current one, and has a small state from
 /// which it can go on exactly.
-pub(super) fn is_running(call: &WindowFunction, columns: &DFSchema) -> bool {
+fn is_running(call: &WindowFunction, columns: &DFSchema) -> bool {
     let frame = &call.params.window_frame;
     let has_known_peers = match frame.units {
         WindowFrameUnits::Rows => true,
