@@ -200,7 +200,9 @@ class Subscribers(unittest.TestCase):
     def test_the_subscriber_of_a_parked_view_gets_the_cause(self):
         self.start("--memory-bytes=512MB")
         self.sql("CREATE STREAM s (body TEXT)")
-        self.view("v", "SELECT *, count(*) OVER () FROM (SELECT repeat(body, 4) AS body FROM s) t")
-        self.sql("INSERT INTO s VALUES (repeat('x', 3000000))")
+        # The event joins to more rows than 64 bits can count.
+        thousand = "WITH g AS (SELECT 1 FROM generate_series(1, 1000))"
+        self.view("v", f"{thousand} SELECT count(*) FROM s, g a, g b, g c, g d, g e, g f, g")
+        self.sql("INSERT INTO s VALUES ('x')")
         cause = self.node.error("TABLE v").splitlines()[0]
         self.assertIn(cause, self.node.error("SUBSCRIBE TO v"))

@@ -200,9 +200,10 @@ async fn a_stored_dataflow_opens() -> Result<()> {
     crate::stored_state::check_opened(&node, 1, &[])
 }
 
-/// A view whose window function must read all rows at once. One large row does not fit then.
-const WHOLE_WINDOW: &str = "CREATE MATERIALIZED VIEW v AS SELECT body, count(*) OVER () AS n \
-                            FROM (SELECT repeat(body, 4) AS body FROM s) AS repeated";
+/// A view that parks at its first event, which joins to more rows than 64 bits can count.
+const OVERFLOWING_JOIN: &str = "CREATE MATERIALIZED VIEW v AS \
+    WITH g AS (SELECT 1 FROM generate_series(1, 1000)) \
+    SELECT count(*) AS n FROM s, g a, g b, g c, g d, g e, g f, g";
 
 #[tokio::test]
 async fn a_large_row_stops_neither_a_table_with_indexes_nor_a_view() -> Result<()> {
@@ -297,10 +298,10 @@ async fn a_parked_view_shows_in_metrics_status_and_system_views() -> Result<()> 
     let node = Node::start(NodeOptions::default().set("ALLUVIUM_MEMORY_BYTES", "512MB")).await?;
     let client = node.client().await?;
     let addresses = node.addresses()?;
-    run(&client, &["CREATE STREAM s (body TEXT)", WHOLE_WINDOW, "TABLE v"]).await?;
+    run(&client, &["CREATE STREAM s (body TEXT)", OVERFLOWING_JOIN, "TABLE v"]).await?;
     assert_eq!(metric(&addresses.http, "alluvium_views_parked").await?, 0.0);
 
-    run(&client, &["INSERT INTO s VALUES (repeat('x', 3000000))"]).await?;
+    run(&client, &["INSERT INTO s VALUES ('x')"]).await?;
     let parked = "SELECT count(*) FROM system.views WHERE state LIKE 'parked%' AND lag_events = 1";
     wait_background(&client, parked, 1).await?;
     assert_eq!(metric(&addresses.http, "alluvium_views_parked").await?, 1.0);
@@ -347,12 +348,12 @@ async fn a_table_whose_events_cannot_be_read_shows_as_parked() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn lag_includes_the_partitions_of_other_nodes() -> Result<()> {
     let cluster = Cluster::start_on_loopback(3, &[("ALLUVIUM_MEMORY_BYTES", "512MB")]).await?;
-    // The first event fits into no step, and the others wait behind it.
+    // The first event parks the view, and the others wait behind it.
     let statements = [
         "CREATE STREAM s (body TEXT) WITH (partitions = 1, replicas = 1)",
-        WHOLE_WINDOW,
+        OVERFLOWING_JOIN,
         "TABLE v",
-        "INSERT INTO s VALUES (repeat('x', 3000000))",
+        "INSERT INTO s VALUES ('x')",
         "INSERT INTO s VALUES ('a'), ('b')",
     ];
     run(&cluster.client(0).await?, &statements).await?;

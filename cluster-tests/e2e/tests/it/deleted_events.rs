@@ -159,13 +159,14 @@ async fn parked_views_keep_no_erased_value() -> Result<()> {
         "CREATE TABLE t (note TEXT PRIMARY KEY, n INT) WITH (partitions = 1, history = '1 second')",
         "CREATE MATERIALIZED VIEW folded WITH (on_error = 'park') AS \
          SELECT note, sum(1 / n) AS ratio FROM s GROUP BY note",
-        "CREATE MATERIALIZED VIEW flowing AS SELECT note, body, count(*) OVER () AS total \
-         FROM (SELECT note, repeat(repeat('x', n), 4) AS body FROM t) AS repeated",
+        "CREATE MATERIALIZED VIEW flowing AS WITH g AS (SELECT 1 FROM generate_series(1, 1000)) \
+         SELECT note FROM t UNION ALL \
+         SELECT note FROM t, g a, g b, g c, g d, g e, g f, g WHERE n > 1",
         &format!("INSERT INTO s VALUES ('{of_stream}', 1)"),
         &format!("INSERT INTO t VALUES ('{of_table}', 1)"),
         "SELECT count(*) FROM folded, flowing",
         "INSERT INTO s VALUES ('divides by zero', 0)",
-        "INSERT INTO t VALUES ('fits into no step', 3000000)",
+        "INSERT INTO t VALUES ('has too many copies to count', 2)",
     ];
     run(&client, &statements).await?;
     let parked = "SELECT count(*) FROM system.views WHERE state LIKE 'parked%'";
