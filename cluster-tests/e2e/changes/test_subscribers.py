@@ -203,6 +203,7 @@ class Subscribers(unittest.TestCase):
         # The event joins to more rows than 64 bits can count.
         thousand = "WITH g AS (SELECT 1 FROM generate_series(1, 1000))"
         self.view("v", f"{thousand} SELECT count(*) FROM s, g a, g b, g c, g d, g e, g f, g")
+        self.sql("TABLE v")
         self.sql("INSERT INTO s VALUES ('x')")
         cause = self.node.error("TABLE v").splitlines()[0]
         self.assertIn(cause, self.node.error("SUBSCRIBE TO v"))
