@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{ClusterVersionTooLow, Meta, MetaCommand, command};
+use super::{ClusterVersionTooLow, Meta, MetaCommand, command_codec};
 
 /// The reason why a command was not proposed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,7 +40,7 @@ impl MetaCommand {
     /// Returns [`NotAdmitted::Invalid`] if it does not.
     pub fn encode_valid(&self) -> Result<Bytes, NotAdmitted> {
         let entry = self.encode();
-        match command::decode(&entry) {
+        match command_codec::decode(&entry) {
             Ok(_) => Ok(entry),
             Err(malformed) => Err(NotAdmitted::Invalid { reason: malformed.to_string() }),
         }

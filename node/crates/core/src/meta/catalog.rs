@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 use super::access::{Access, AccessCommand, InvalidAccess, SCHEMA_KEY_PREFIX, schema_key};
 use super::checkpoint;
-use super::command::{self, MetaCommand};
+use super::command::MetaCommand;
+use super::command_codec;
 use super::deletions::Deletions;
 use super::dropped::DroppedStream;
 use super::holds::Holds;
@@ -563,7 +564,7 @@ impl Machine for Meta {
     type Outcome = MetaOutcome;
 
     fn apply(&mut self, index: Index, command: &Bytes) -> Result<MetaOutcome, CorruptCommand> {
-        let command = match command::decode(command) {
+        let command = match command_codec::decode(command) {
             Ok(command) => command,
             // Releases before cluster version 4 could commit a command that exceeds a limit. No
             // release applies it, so skipping it keeps the replicas equal. Raising a limit

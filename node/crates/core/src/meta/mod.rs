@@ -29,7 +29,7 @@
 //!
 //! | modules | subject |
 //! |---|---|
-//! | [`command`], `alter`, `rename`, `revision`, `admission`, [`outcome`] | log entries, their validation and their results |
+//! | [`command`], `command_codec`, `alter`, `rename`, `revision`, `admission`, [`outcome`] | log entries, their validation and their results |
 //! | [`catalog`], `schemas`, `deletions`, `dropped`, `views`, [`change_logs`], `stored_plans`, `dataflow_heirs`, `foreign`, `tier`, [`holds`], `histories`, [`members`], [`access`] | the state and its transitions |
 //! | [`placement`], [`locality`], `learners`, [`plan`](mod@plan), [`view_placement`], [`shard_placement`] | replica placement |
 //! | [`rounds`], `rounds_codec` | the cuts at which shards exchange rows |
@@ -47,6 +47,7 @@ pub mod change_logs;
 mod checkpoint;
 pub mod cleanup;
 pub mod command;
+mod command_codec;
 mod constraint_codec;
 mod dataflow_heirs;
 pub mod definition;
