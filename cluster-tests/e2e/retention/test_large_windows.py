@@ -50,6 +50,16 @@ class LargeWindows(unittest.TestCase):
             self.assertEqual(node.sql("SELECT min(n), count(*) FROM v"), [(100000, 2001)])
             self.assert_budget(node)
 
+    def test_the_distinct_values_of_a_frame_exceed_a_step(self) -> None:
+        with Node(f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=10m") as node:
+            node.sql("CREATE STREAM visits (id BIGINT)")
+            seen = "count(DISTINCT repeat('x', 3000) || id % 25000) OVER (ORDER BY id)"
+            node.sql(f"CREATE MATERIALIZED VIEW v AS SELECT id, {seen} AS n FROM visits")
+            node.sql("INSERT INTO visits SELECT * FROM generate_series(1, 30000)")
+            right = node.sql("SELECT count(*) FROM v WHERE n = least(id, 25000)")
+            self.assertEqual(right, [(30_000,)])
+            self.assert_budget(node)
+
     def test_a_history_gains_a_window_and_loses_a_customer(self) -> None:
         flags = f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=2m", "--segment-age=200ms"
         node = self.enterContext(Node(*flags))

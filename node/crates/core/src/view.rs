@@ -53,6 +53,9 @@ pub struct ViewOptions {
     /// True if the dataflow reads the changes of the views below it, as long as they
     /// [allow that](crate::meta::layers). Otherwise it computes them again.
     pub layered: bool,
+    /// True if the running totals of a window and its moving frames are separate operators. A
+    /// dataflow from before cluster version 11 has stored the state of one for both.
+    pub divides_windows: bool,
     /// The indexes of the view's rows.
     pub indexes: Vec<IndexDefinition>,
     /// The division of a dataflow among the nodes. Without it, each copy is whole.
@@ -308,7 +311,8 @@ impl View {
     /// It is not in the catalog.
     #[must_use]
     pub fn companion(&self, kind: Companion) -> View {
-        let mut options = ViewOptions { dataflow: true, ..ViewOptions::default() };
+        let mut options =
+            ViewOptions { dataflow: true, divides_windows: true, ..ViewOptions::default() };
         if kind == Companion::Rows {
             options.indexes.clone_from(&self.definition.options.indexes);
             options.change_log = self.definition.options.change_log;

@@ -12,7 +12,7 @@ use alluvium_core::view::View;
 use alluvium_formats::rows::{item_count, own_bytes};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
-    Closed, FRAME_STEPS, Limits, Operator, Progress, Seed, StepError, Supplied, conform,
+    Closed, Limits, Operator, Progress, Seed, StepError, Supplied, conform,
 };
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
@@ -261,7 +261,7 @@ impl Stepper<'_> {
             Ok(()) => size.grow(),
             Err(StepError::TooLarge) if size.shrink(count, !self.plan.is_table) => {}
             Err(error) => {
-                let reason = self.reason(&error);
+                let reason = error.to_string();
                 state.status().error = Some(reason.clone());
                 return Err(SqlError::unavailable(reason));
             }
@@ -402,17 +402,6 @@ impl Stepper<'_> {
             batches.push(batch);
         }
         Ok(Some(batches))
-    }
-
-    pub(crate) fn reason(&self, error: &StepError) -> String {
-        match error {
-            StepError::TooLarge => format!(
-                "an aggregate keeps the values of a window frame, which take more than {} MiB; \
-                 raise memory_bytes, or use a smaller frame or GROUP BY (see EXPLAIN VIEW)",
-                (FRAME_STEPS * self.dataflows.step_bytes_max) >> 20
-            ),
-            other => other.to_string(),
-        }
     }
 }
 

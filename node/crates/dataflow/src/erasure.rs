@@ -284,7 +284,7 @@ impl Stepper<'_> {
             }
             Err(StepError::TooLarge) if size.shrink(count, true) => Ok((state, None)),
             Err(error) => {
-                let reason = self.reason(&error);
+                let reason = error.to_string();
                 state.status().error = Some(reason.clone());
                 Err(SqlError::unavailable(reason))
             }

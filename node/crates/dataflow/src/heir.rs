@@ -181,7 +181,7 @@ impl Stepper<'_> {
                     size.grow();
                 }
                 Err(StepError::TooLarge) if size.shrink(count, true) => {}
-                Err(error) => return Err(SqlError::unavailable(self.reason(&error))),
+                Err(error) => return Err(SqlError::unavailable(error)),
             }
         }
         Ok((state, succession.progress))

@@ -336,6 +336,9 @@ fn required_version(command: &MetaCommand) -> (&'static str, u32) {
         MetaCommand::CreateView { definition, .. } if definition.options.layered => {
             ("create view over the changes of other views", SHARED_STATE)
         }
+        MetaCommand::CreateView { definition, .. } if definition.options.divides_windows => {
+            ("create view with the plan of this release", SHARED_STATE)
+        }
         MetaCommand::CreateView { definition, .. } if definition.options.dataflow => {
             ("create view as a dataflow", DATAFLOWS)
         }

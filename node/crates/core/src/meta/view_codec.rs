@@ -5,13 +5,14 @@
 //! ```text
 //! definition: name text | query text | materialized flag | reads: list of text
 //!             | folds: optional u64 | retention: optional u64 | lateness u64
-//!             | emit_final_after: optional u64 | dataflow | layered | delays | log | dialect
-//!             | extends | on_error u8, 1 quarantine, 2 park
+//!             | emit_final_after: optional u64 | dataflow | layered | windows | delays | log
+//!             | dialect | extends | on_error u8, 1 quarantine, 2 park
 //! dataflow:   nothing, or: 4 u8, or: 5 u8 | indexes: list of index,
 //!             or: 6 u8 | shards u32 | replicas u32,
 //!             or: 20 u8 | shards u32 | replicas u32 | broadcast: list of u64 | indexes,
 //!             or for a view that is no dataflow: 9 u8 | indexes: list of index
 //! layered:    nothing, or: 10 u8
+//! windows:    nothing, or if they are divided: 12 u8
 //! delays:     nothing, or: 7 u8 | final_after: optional u64 | idle_after: optional u64
 //! log:        nothing, or: 8 u8 | id u64 | history u64 | renewed_at i64
 //! dialect:    nothing for the original one, or: 3 u8 | time_zone text
@@ -49,6 +50,7 @@ const CHANGE_LOG: u8 = 8;
 const INDEXES: u8 = 9;
 const LAYERED: u8 = 10;
 const EXTENDS: u8 = 11;
+const DIVIDED_WINDOWS: u8 = 12;
 const STAGED_DATAFLOW: u8 = 20;
 
 /// A view validation error. It is permanent: the definition must be changed.
@@ -208,6 +210,9 @@ pub fn encode_view_definition(writer: &mut Writer, definition: &ViewDefinition) 
     if options.layered {
         writer.u8(LAYERED);
     }
+    if options.divides_windows {
+        writer.u8(DIVIDED_WINDOWS);
+    }
     if options.final_after.is_some() || options.idle_after.is_some() {
         writer.u8(DELAYS);
         encode_optional(writer, options.final_after.map(micros));
@@ -265,6 +270,10 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
     if layered {
         (at, tag) = (reader.position(), reader.u8()?);
     }
+    let divides_windows = tag == DIVIDED_WINDOWS;
+    if divides_windows {
+        (at, tag) = (reader.position(), reader.u8()?);
+    }
     let mut final_after = None;
     let mut idle_after = None;
     if tag == DELAYS {
@@ -306,6 +315,7 @@ pub fn decode_view_definition(reader: &mut Reader<'_>) -> Result<ViewDefinition,
         extends,
         dataflow,
         layered,
+        divides_windows,
         indexes,
         sharding,
         stages,
@@ -429,6 +439,7 @@ mod tests {
         let staged = ViewOptions { dataflow: true, sharding, stages, ..none() };
         let shards = [vec![20], [3_u32, 2, 1, 6, 0, 0].map(u32::to_le_bytes).concat(), vec![1]];
         for (options, end) in [
+            (ViewOptions { divides_windows: true, ..layered.clone() }, vec![4, 10, 12, 1]),
             (layered, vec![4, 10, 1]),
             (staged, shards.concat()),
             (extension, vec![11, 7, 0, 0, 0, 0, 0, 0, 0, 1]),

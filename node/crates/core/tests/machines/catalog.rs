@@ -101,6 +101,7 @@ fn options() -> impl Strategy<Value = ViewOptions> {
         |(retention, lateness, emit_final_after, on_error)| ViewOptions {
             extends: None,
             layered: false,
+            divides_windows: false,
             retention,
             lateness,
             emit_final_after,

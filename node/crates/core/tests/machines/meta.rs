@@ -378,6 +378,7 @@ fn view(args: &mut ArgumentConsumer<'_>) -> Result<ViewDefinition, Box<dyn Error
     let options = ViewOptions {
         extends: None,
         layered: false,
+        divides_windows: false,
         dataflow: false,
         sharding: None,
         stages: None,

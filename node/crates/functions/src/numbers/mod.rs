@@ -8,6 +8,7 @@ pub mod extremes;
 mod kernels;
 pub mod nearest_integer;
 pub mod ranks;
+pub mod reproducible;
 pub mod sign;
 pub mod sliding;
 pub mod sum;

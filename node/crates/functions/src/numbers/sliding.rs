@@ -31,12 +31,18 @@ pub fn rewrite(mut expr: Expr) -> Transformed<Expr> {
     let is_bounded = !call.params.window_frame.start_bound.is_unbounded();
     if let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
         && (is_bounded || matches!(function.name(), "bit_and" | "bit_or"))
-        && FAMILIES.iter().any(|family| function.name().starts_with(family))
+        && is_recomputed(function.name())
     {
         *function = recomputed(function);
         return Transformed::yes(expr);
     }
     Transformed::no(expr)
+}
+
+/// Returns true for the name of an aggregate that [`rewrite`] replaces.
+#[must_use]
+pub fn is_recomputed(name: &str) -> bool {
+    FAMILIES.iter().any(|family| name.starts_with(family))
 }
 
 /// Returns the aggregate that computes `function` from the rows of each frame.
@@ -73,29 +79,28 @@ impl AggregateUDFImpl for Recomputed {
         &self,
         args: AccumulatorArgs<'_>,
     ) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Frame {
-            function: Arc::clone(&self.0),
-            result: args.return_field,
-            schema: args.schema.clone(),
-            is_distinct: args.is_distinct,
-            exprs: args.exprs.to_vec(),
-            fields: args.expr_fields.to_vec(),
-            rows: Vec::new(),
-            retractions: 0,
-            suffixes: Vec::new(),
-        }))
+        Ok(Box::new(Frame { uses_suffixes: true, ..Frame::new(Call::new(&self.0, &args)) }))
     }
 }
 
-/// The rows of a frame, and what it takes to make an accumulator for them.
+/// What it takes to make an accumulator.
 #[derive(Debug)]
-struct Frame {
+pub(super) struct Call {
     function: Arc<AggregateUDF>,
     result: FieldRef,
     schema: Schema,
     is_distinct: bool,
+    ignores_nulls: bool,
     exprs: Vec<Arc<dyn PhysicalExpr>>,
     fields: Vec<FieldRef>,
+}
+
+/// The rows of a frame.
+#[derive(Debug)]
+pub(super) struct Frame {
+    call: Call,
+    /// True if the pass from the end is allowed. It rounds in another way.
+    uses_suffixes: bool,
     /// An array for each argument, or none before the first row.
     rows: Vec<ArrayRef>,
     /// The number of times that rows have left since any have entered.
@@ -104,12 +109,24 @@ struct Frame {
     suffixes: Vec<ScalarValue>,
 }
 
-impl Frame {
-    fn empty(&self) -> Result<Box<dyn Accumulator>> {
+impl Call {
+    pub fn new(function: &Arc<AggregateUDF>, args: &AccumulatorArgs<'_>) -> Call {
+        Call {
+            function: Arc::clone(function),
+            result: Arc::clone(&args.return_field),
+            schema: args.schema.clone(),
+            is_distinct: args.is_distinct,
+            ignores_nulls: args.ignore_nulls,
+            exprs: args.exprs.to_vec(),
+            fields: args.expr_fields.to_vec(),
+        }
+    }
+
+    pub fn accumulator(&self) -> Result<Box<dyn Accumulator>> {
         self.function.accumulator(AccumulatorArgs {
             return_field: Arc::clone(&self.result),
             schema: &self.schema,
-            ignore_nulls: false,
+            ignore_nulls: self.ignores_nulls,
             order_bys: &[],
             is_reversed: false,
             name: self.function.name(),
@@ -118,9 +135,15 @@ impl Frame {
             expr_fields: &self.fields,
         })
     }
+}
+
+impl Frame {
+    pub fn new(call: Call) -> Frame {
+        Frame { call, uses_suffixes: false, rows: Vec::new(), retractions: 0, suffixes: Vec::new() }
+    }
 
     fn compute_suffixes(&mut self, count: usize) -> Result<()> {
-        let mut accumulator = self.empty()?;
+        let mut accumulator = self.call.accumulator()?;
         for row in (0..count).rev() {
             accumulator
                 .update_batch(&Vec::from_iter(self.rows.iter().map(|rows| rows.slice(row, 1))))?;
@@ -130,8 +153,8 @@ impl Frame {
     }
 
     fn accumulated(&self) -> Result<Box<dyn Accumulator>> {
-        let mut accumulator = self.empty()?;
-        if !self.rows.is_empty() {
+        let mut accumulator = self.call.accumulator()?;
+        if self.rows.first().is_some_and(|rows| !rows.is_empty()) {
             accumulator.update_batch(&self.rows)?;
         }
         Ok(accumulator)
@@ -168,7 +191,8 @@ impl Accumulator for Frame {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let count = self.rows.first().map_or(0, |rows| rows.len());
-        if count == 0 || self.retractions <= RETRACTIONS_MAX || self.is_distinct {
+        let only_shrinks = count != 0 && RETRACTIONS_MAX < self.retractions;
+        if !(self.uses_suffixes && only_shrinks) || self.call.is_distinct {
             return self.accumulated()?.evaluate();
         }
         if self.suffixes.is_empty() {

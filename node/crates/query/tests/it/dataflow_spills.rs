@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use alluvium_sql::error::ErrorKind;
-
 use crate::view_properties::Rng;
 use crate::world::World;
 
@@ -11,13 +9,15 @@ use crate::world::World;
 const MEMORY: usize = 200_000;
 
 /// Functions that depend on their frame.
-const FRAMED: [&str; 6] = [
+const FRAMED: [&str; 8] = [
     "sum(x); count(*); avg(x) FILTER (WHERE x > 1)",
     "sum(f); avg(f) FILTER (WHERE x > 1)",
     "min(f); max(x::text); max(t) FILTER (WHERE x > 1)",
     "stddev(f); corr(f, t); bit_or(x)",
     "first_value(x); last_value(x) IGNORE NULLS; nth_value(f, 3) IGNORE NULLS; nth_value(x, -2)",
     "count(DISTINCT x); median(f); array_agg(x)",
+    "sum(DISTINCT t) FILTER (WHERE x > 1); sum(DISTINCT f); array_agg(DISTINCT t)",
+    "max(ARRAY[ARRAY[t]]); sum(x * 1000000000000000000); last_value(x) IGNORE NULLS",
 ];
 
 const FRAMES: [&str; 11] = [
@@ -202,11 +202,38 @@ async fn the_distinct_values_of_a_group_need_not_fit_into_a_step() {
 }
 
 #[tokio::test]
-async fn an_aggregate_that_cannot_hold_its_frame_is_reported_and_goes_on_with_more_memory() {
-    let world = numbers(2_000).await;
-    let call = "count(DISTINCT repeat('x', 500) || n) OVER ()";
-    world.csv(&format!("CREATE MATERIALIZED VIEW v AS SELECT n, {call} AS total FROM s")).await;
-    world.assert_fails("TABLE v", ErrorKind::Unavailable, "values of a window frame").await;
-    world.host.restart_dataflows(20 * MEMORY, 1_000);
-    assert_eq!(world.rows("SELECT count(*), min(total) FROM v").await, "2000,2000\n");
+async fn the_distinct_values_of_a_frame_need_not_fit_into_a_step() {
+    for call in [
+        "count(DISTINCT repeat('x', 500) || n % 1500) OVER ()",
+        "count(DISTINCT repeat('x', 500) || n * n % 1499) OVER (ORDER BY n)",
+        "sum(DISTINCT n * n % 2999) OVER (ORDER BY n ROWS 1200 PRECEDING)",
+    ] {
+        let world = numbers(2_000).await;
+        let query = format!("SELECT n, {call} AS y FROM s");
+        world.csv(&format!("CREATE MATERIALIZED VIEW v AS {query}")).await;
+        assert!(sorted(&world, "TABLE v").await == sorted(&world, &query).await, "{call}");
+    }
+}
+
+#[tokio::test]
+async fn a_frame_beyond_the_limit_is_quarantined_whatever_the_memory() {
+    for memory in [MEMORY, 1 << 33] {
+        let world = World::new();
+        world.host.restart_dataflows(memory, 1_000);
+        let size = "SELECT t, cardinality(array_agg(repeat('x', n)) OVER w) FROM r WINDOW w AS";
+        let script = format!(
+            "CREATE TABLE r (t INT PRIMARY KEY, n INT);
+            INSERT INTO r VALUES (1, 1), (2, 12e6), (3, 12e6), (4, 12e6), (5, 1);
+            CREATE MATERIALIZED VIEW moving AS {size} (ORDER BY t ROWS 2 PRECEDING);
+            CREATE MATERIALIZED VIEW whole AS {size} (PARTITION BY t = 1 ORDER BY t)"
+        );
+        world.script(&script).await;
+        assert_eq!(sorted(&world, "TABLE moving").await, ["1,1", "2,2", "3,3", "5,3"]);
+        assert_eq!(sorted(&world, "TABLE whole").await, ["1,1"]);
+
+        world.csv("UPDATE r SET n = 1 WHERE t < 4").await;
+        assert_eq!(sorted(&world, "TABLE moving").await, ["1,1", "2,2", "3,3", "4,3", "5,3"]);
+        assert_eq!(sorted(&world, "TABLE whole").await, ["1,1", "2,1", "3,2", "4,3", "5,4"]);
+        assert_eq!(world.run("SELECT 1 FROM moving, whole").await.unwrap().notices, [""; 0]);
+    }
 }

@@ -6,7 +6,7 @@ use crate::world::World;
 
 /// Calls whose values do not depend on the order of rows that tie, or whose order is complete. `w`
 /// orders by all columns.
-const CALLS: [&str; 27] = [
+const CALLS: [&str; 39] = [
     "lag(x) OVER w",
     "lead(x, 3, 0) OVER w",
     "lag(x, 2) OVER w AS a, lead(t) OVER w",
@@ -36,6 +36,19 @@ const CALLS: [&str; 27] = [
     "lag(t) OVER w AS a, sum(x) OVER (w ROWS UNBOUNDED PRECEDING)",
     "lead(t) OVER w AS a, sum(x) OVER w AS c, row_number() OVER w",
     "sum(x) OVER w AS a, row_number() OVER w",
+    "lag(nullif(x, 7)) IGNORE NULLS OVER w",
+    "lag(x, 2) IGNORE NULLS OVER w AS a, lead(nullif(t % 2, 0)) IGNORE NULLS OVER w",
+    "lead(x) IGNORE NULLS OVER w AS a, sum(x) OVER (w ROWS 2 PRECEDING)",
+    "last_value(CASE WHEN x = 7 THEN t END) IGNORE NULLS OVER w",
+    "last_value(x) IGNORE NULLS OVER (w ROWS BETWEEN UNBOUNDED PRECEDING AND 2 PRECEDING)",
+    "first_value(x) IGNORE NULLS OVER (w ROWS BETWEEN 1 PRECEDING AND UNBOUNDED FOLLOWING)",
+    "sum(x) OVER (ORDER BY (t - 20) / 10::float8 RANGE BETWEEN 0.3 PRECEDING AND 0.1 FOLLOWING)",
+    "sum(x) OVER (ORDER BY ((t - 20) / 10.0)::real DESC RANGE 0.3 PRECEDING)",
+    "count(*) OVER (ORDER BY CASE t WHEN 0 THEN 'NaN' WHEN 1 THEN '-Infinity' \
+     ELSE t::text END::float8 NULLS FIRST RANGE BETWEEN CURRENT ROW AND 2 FOLLOWING)",
+    "sum(DISTINCT x) OVER (w ROWS 3 PRECEDING) AS a, count(DISTINCT t) OVER (w ROWS 5 PRECEDING)",
+    "median(x) OVER (w ROWS 3 PRECEDING) AS a, bit_xor(coalesce(x, 9)) OVER (w ROWS 1 PRECEDING)",
+    "array_to_string(array_agg(x) OVER (w ROWS 2 PRECEDING), ' ', '*')",
 ];
 
 /// Queries whose rows tie only if they are copies.
@@ -125,16 +138,23 @@ async fn a_change_reads_only_the_rows_near_it() {
     let world = World::new();
     let script = "CREATE STREAM s (t BIGINT, x DOUBLE PRECISION);
         INSERT INTO s SELECT 10 * n, n / 10.0 FROM generate_series(1, 3000) AS g (n)";
-    world.script(script).await;
     for call in [
         "lag(x) OVER (ORDER BY t)",
         "lead(x, 3) OVER (ORDER BY t DESC)",
+        "lag(nullif(t % 30, 0)) IGNORE NULLS OVER (ORDER BY t)",
+        "last_value(nullif(t % 30, 0)) IGNORE NULLS OVER (ORDER BY t)",
+        "sum(t) OVER (ORDER BY x RANGE 0.25 PRECEDING)",
+        "sum(DISTINCT t / 20) OVER (ORDER BY t ROWS 5 PRECEDING)",
+        "bit_xor(t) OVER (ORDER BY t ROWS 5 PRECEDING)",
+        "median(x) OVER (ORDER BY t ROWS 5 PRECEDING)",
+        "array_agg(DISTINCT t / 20) OVER (ORDER BY t ROWS 5 PRECEDING)",
         "avg(x) OVER (ORDER BY t ROWS 5 PRECEDING)",
         "stddev(x) OVER (ORDER BY t ROWS BETWEEN 2 PRECEDING AND 2 FOLLOWING)",
         "sum(t) OVER (ORDER BY t RANGE 50 PRECEDING)",
         "sum(x) OVER (ORDER BY t / 20 GROUPS BETWEEN 2 PRECEDING AND 1 FOLLOWING)",
         "sum(t) OVER (ORDER BY DATE '2026-01-01' + t::int RANGE INTERVAL '1 month' PRECEDING)",
     ] {
+        world.script(script).await;
         let view = format!("CREATE MATERIALIZED VIEW v AS SELECT t, {call} AS y FROM s");
         let notices = world.run(&view).await.unwrap().notices;
         assert!(notices.iter().all(|notice| notice.starts_with("nothing bounds")), "{call}");
@@ -143,8 +163,20 @@ async fn a_change_reads_only_the_rows_near_it() {
         assert!(visited < 100, "{call}: {visited} rows were visited");
         let audit = world.rows("AUDIT VIEW v").await;
         assert_eq!(audit.split(',').nth(5), Some("equal"), "{call}: {audit}");
-        world.csv("DROP MATERIALIZED VIEW v").await;
+        world.script("DROP MATERIALIZED VIEW v; DROP STREAM s").await;
     }
+}
+
+#[tokio::test]
+async fn a_new_last_row_reads_little_if_kinds_of_functions_share_a_window() {
+    let world = World::new();
+    let script = "CREATE STREAM s (t BIGINT); INSERT INTO s SELECT * FROM generate_series(1, 3000);
+        CREATE MATERIALIZED VIEW v AS SELECT t, lag(t) OVER w AS a, sum(t) OVER w AS b,
+          row_number() OVER w AS c FROM s WINDOW w AS (ORDER BY t)";
+    world.script(script).await;
+    let visited = visited_by(&world, "INSERT INTO s VALUES (4000)").await;
+    assert!(visited < 100, "{visited} rows were visited");
+    assert_eq!(world.rows("SELECT * FROM v WHERE t = 4000").await, "4000,3000,4505500,3001\n");
 }
 
 #[tokio::test]
@@ -198,4 +230,32 @@ async fn a_double_that_has_left_a_frame_leaves_no_trace() {
     assert_eq!(world.rows("SELECT * FROM v WHERE t > 4").await, "5,0.75\n");
     world.csv("INSERT INTO s VALUES (3, 1)").await;
     assert_eq!(world.rows("SELECT * FROM v WHERE t > 3 ORDER BY t").await, "4,1.25\n5,0.75\n");
+}
+
+#[tokio::test]
+async fn extreme_doubles_leave_no_trace() {
+    let world = World::new();
+    let script = "CREATE STREAM s (t BIGINT, x DOUBLE PRECISION);
+        CREATE MATERIALIZED VIEW v AS SELECT t, sum(x) OVER (ORDER BY t ROWS 1 PRECEDING) y FROM s;
+        INSERT INTO s VALUES (1, 'Infinity'), (2, '-Infinity'), (3, 1e308), (4, 1e308),
+          (5, -1e308), (6, 1), (7, 2)";
+    world.script(script).await;
+    let expected = "'{Infinity,NaN,-Infinity,Infinity,0,-1e308,3}'::float8[]";
+    let equal = format!("SELECT count(*) FROM v WHERE y = ({expected})[t]");
+    assert_eq!(world.rows(&equal).await, "7\n");
+}
+
+/// Before a gap, many frames in a row only lose rows.
+#[tokio::test]
+async fn a_statistic_does_not_depend_on_the_frames_before_it() {
+    let world = World::new();
+    let query = "SELECT t, stddev(sqrt(t))
+        OVER (ORDER BY t RANGE BETWEEN CURRENT ROW AND 99 FOLLOWING) FROM s";
+    let script = format!(
+        "CREATE STREAM s (t BIGINT); INSERT INTO s SELECT * FROM generate_series(1, 300);
+        CREATE MATERIALIZED VIEW v AS {query}; TABLE v; INSERT INTO s VALUES (350); TABLE v;
+        CREATE MATERIALIZED VIEW anew AS {query}"
+    );
+    world.script(&script).await;
+    assert_eq!(sorted_rows(&world, "TABLE v").await, sorted_rows(&world, "TABLE anew").await);
 }

@@ -20,10 +20,6 @@ const REASON_CHARS_MAX: usize = 300;
 /// The part of a step's memory that the stored rows of one partition may take before they spill.
 const PARTITION_SHARE: usize = 4;
 
-/// The memory of this many steps may hold the state of an aggregate over one window frame, which
-/// cannot be divided.
-pub const FRAME_STEPS: usize = 4;
-
 /// The limits of one step.
 #[derive(Clone, Debug)]
 pub struct Limits {
@@ -75,6 +71,9 @@ pub enum StepError {
     /// The step exceeds [`Limits::bytes_max`]. One with fewer events may not.
     #[error("the step needs too much memory")]
     TooLarge,
+    /// The copies of a row, or the rows of a group, do not fit into 64 bits.
+    #[error("a join gives 2^63 rows or more; add a condition to the join")]
+    TooManyCopies,
     /// [`Limits::stop`] was set.
     #[error("the view was stopped")]
     Stopped,
@@ -137,11 +136,6 @@ impl<'a> Context<'a> {
         if self.has_budget && self.bytes_left() < bytes { Err(StepError::TooLarge) } else { Ok(()) }
     }
 
-    /// Checks the state of an aggregate over one window frame. Even the smallest step can fail.
-    pub fn check_frame(&self, bytes: usize) -> Result<(), StepError> {
-        if self.limits.bytes_max < bytes / FRAME_STEPS { Err(StepError::TooLarge) } else { Ok(()) }
-    }
-
     /// Treats the step as the smallest. The caller must limit what it does.
     pub fn waive_budget(&mut self) {
         self.has_budget = false;
@@ -150,6 +144,11 @@ impl<'a> Context<'a> {
     /// Returns the memory beyond which the stored rows that a change alters in a window spill.
     pub fn partition_bytes(&self) -> usize {
         self.limits.slice_bytes.min(self.limits.bytes_max / PARTITION_SHARE)
+    }
+
+    /// Returns the memory for the cache of a window function that has spilled.
+    pub fn cache_bytes(&self) -> usize {
+        PARTITION_SHARE * self.partition_bytes()
     }
 
     /// Returns the memory that may still be spent.

@@ -20,7 +20,8 @@ pub(super) struct Footprint {
 impl Footprint {
     pub fn new(window: &Window) -> Footprint {
         let is_near = matches!(&window.functions, Functions::Frames(frames)
-            if frames.reach.rows().is_some_and(|rows| rows <= FREE_REPEATS as u64));
+            if frames.sparse_columns.is_empty()
+                && frames.reach.rows().is_some_and(|rows| rows <= FREE_REPEATS as u64));
         let mut results = window.output.schema.fields().iter().rev().take(window.functions.count());
         let repeats = !is_near && results.any(|field| !field.data_type().is_primitive());
         Footprint { repeats, ..Footprint::default() }
@@ -43,13 +44,18 @@ impl Window {
     /// changed rows do not count, because a smaller step is the better remedy for those.
     pub(super) fn spill_bytes(&self, changes: &[Change<'_>], context: &Context<'_>) -> usize {
         let bytes = context.partition_bytes();
-        match &self.functions {
-            // The output then grows with the square of the rows.
-            Functions::Others(functions) if functions.iter().any(|it| it.has_large_values()) => {
-                bytes.saturating_mul(2 * ENTRY_OVERHEAD).isqrt()
-            }
-            _ => bytes + changes.iter().map(|change| copy_bytes(change.row)).sum::<usize>(),
+        let (functions, frame_rows) = match &self.functions {
+            Functions::Others(functions) => (&functions[..], None),
+            Functions::Frames(frames) => (&frames.functions[..], frames.reach.rows()),
+            Functions::Ranks(_) | Functions::Running(_) => (&[][..], None),
+        };
+        if !functions.iter().any(|it| it.has_large_values()) {
+            return bytes + changes.iter().map(|change| copy_bytes(change.row)).sum::<usize>();
         }
+
+        // The output grows with the square of the rows, or with the rows times those of a frame.
+        let root = bytes.saturating_mul(2 * ENTRY_OVERHEAD).isqrt();
+        frame_rows.map_or(root, |rows| root.max(bytes / rows as usize))
     }
 }
 

@@ -214,7 +214,8 @@ impl Group {
 
         // Count the rows of each group, to know when its last one is retracted.
         for (slot, weight) in grouped.slots.iter().zip(&input.weights).filter(|_| edits.is_none()) {
-            counts[*slot as usize] += weight;
+            let count = &mut counts[*slot as usize];
+            *count = i64::checked_add(*count, *weight).ok_or(StepError::TooManyCopies)?;
         }
 
         // Update the aggregates. Each call that has an inline state consumes it from the front of

@@ -355,7 +355,7 @@ impl Join {
             // The weight of a pair is that of the changed row times the copies of the candidate.
             let weights = rows.iter().zip(&others);
             let weights = weights.map(|(row, other)| weight_of(*row).checked_mul(count_of(*other)));
-            let weights = weights.collect::<Option<_>>().ok_or(StepError::TooLarge)?;
+            let weights = weights.collect::<Option<_>>().ok_or(StepError::TooManyCopies)?;
 
             // Build the pairs with the left input's columns first, and evaluate the condition.
             let mut halves = [(&changed.sorted.changes.rows, &rows[..]), (&decoded, &others[..])];

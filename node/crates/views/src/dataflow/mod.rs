@@ -125,7 +125,7 @@ pub use self::band::{Band, BandLimit};
 pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;
-pub use self::context::{FRAME_STEPS, Limits, Mutant, StepError, SweepMutant};
+pub use self::context::{Limits, Mutant, StepError, SweepMutant};
 pub use self::erasure::{Eraser, ErasureCursor, finish_erasure};
 pub use self::erasure_keys::HashKey;
 pub use self::erasure_plan::{ErasureEffect, ErasurePlan, Remainder};

@@ -19,35 +19,37 @@
 //! A change that lies within the margin of an earlier one joins its neighbourhood. No row therefore
 //! reads the changes of two neighbourhoods, and each can be evaluated as if it were the only one.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::Array;
 
 use super::changes::{Changes, conform, take_all};
-use super::context::{Context, StepError, bisect};
+use super::context::{Context, StepError};
 use super::footprint::Footprint;
 use super::reach::Reach;
 use super::spill::WindowFunction;
 use super::state::{Copies, CopiesUpdate, Cursor, Space, StorageError};
-use super::window::{Change, Window, by_partition};
+use super::window::{Change, Functions, Window, by_partition};
 
 /// Window functions that read only the rows near their own.
 #[derive(Debug)]
 pub struct Frames {
     /// Each value must be a function of the rows within `reach`, bit for bit, wherever evaluation
-    /// begins. A function must fail for all rows or for none. It may return a wider type than that
-    /// of its column; a row whose value does not fit is quarantined.
+    /// begins. So must each failure, which quarantines only its own row.
     pub functions: Vec<Arc<dyn WindowFunction>>,
     /// The widest reach of the functions.
     pub reach: Reach,
+    /// The columns in which the functions pass over any number of nulls.
+    pub sparse_columns: Vec<usize>,
     /// True if the functions as written, evaluated on whole partitions, could give other rows.
     /// State that was computed in that way must not be continued.
     pub differs_from_whole_partitions: bool,
 }
 
 /// Consecutive rows of a partition, before and after a step.
-struct Neighbourhood {
+struct Neighbourhood<'a> {
+    window: &'a Window,
     reach: Reach,
     entries: Vec<Entry>,
     /// The memory that both versions will take.
@@ -112,10 +114,14 @@ impl Frames {
         let mut parts = Vec::new();
         let mut start = 0;
         for near in &neighbourhoods {
-            for Expansion { indexes, weights } in near.versions(start) {
+            let versions = near.versions(start).into_iter();
+            for Expansion { indexes, weights } in versions.filter(|it| !it.weights.is_empty()) {
                 let columns = take_all(decoded.columns(), &indexes)?;
                 let rows = conform(&window.rows.schema, columns, indexes.len())?;
-                parts.extend(self.evaluate(window, &rows, &weights, context));
+                let Some(part) = window.with_values(&self.functions, &rows, weights) else {
+                    return Ok(None);
+                };
+                parts.push(part);
             }
             start += near.entries.len() as u32;
         }
@@ -130,49 +136,34 @@ impl Frames {
         }));
         Ok(Some(Changes::concat(&window.output.schema, parts)?))
     }
+}
 
-    /// Returns the output for one version of a neighbourhood, and quarantines the rows that fail.
-    fn evaluate(
-        &self,
-        window: &Window,
-        rows: &RecordBatch,
-        weights: &[i64],
-        context: &mut Context<'_>,
-    ) -> Vec<Changes> {
-        if weights.is_empty() {
-            return Vec::new();
-        }
-
-        // A function that fails does so for every row.
-        let values = self.functions.iter().map(|function| function.evaluate(rows));
-        let values = match values.collect::<Result<Vec<ArrayRef>, _>>() {
-            Ok(values) => values,
-            Err(error) => {
-                context.quarantine(&error.reason, weights.iter().sum());
-                return Vec::new();
+impl Window {
+    /// Returns for each [sparse column](Frames::sparse_columns) whether an encoded row has a value.
+    pub(super) fn has_values(&self, row: &[u8]) -> Vec<bool> {
+        let columns = match &self.functions {
+            Functions::Frames(frames) if !frames.sparse_columns.is_empty() => {
+                &frames.sparse_columns
             }
+            _ => return Vec::new(),
         };
 
-        // Convert the values to the types of their columns, which can fail for single rows.
-        let convert = |range: Range<usize>| {
-            let values = values.iter().map(|column| column.slice(range.start, range.len()));
-            let rows = rows.slice(range.start, range.len());
-            window.extended(&rows, values.collect(), weights[range.clone()].to_vec())
-        };
-        let mut parts = Vec::new();
-        for (range, outcome) in bisect(0..weights.len(), convert) {
-            match outcome {
-                Ok(part) => parts.push(part),
-                Err(error) => context.quarantine(&error.to_string(), weights[range.start]),
-            }
-        }
-        parts
+        // A row that cannot be decoded fails the step when it is evaluated.
+        let row = self.rows.decode([row]);
+        let has_value = |at: &usize| row.as_ref().is_ok_and(|row| row.column(*at).is_valid(0));
+        columns.iter().map(has_value).collect()
     }
 }
 
-impl Neighbourhood {
-    fn new(window: &Window, reach: Reach, bytes_max: usize) -> Neighbourhood {
-        Neighbourhood { reach, entries: Vec::new(), footprint: Footprint::new(window), bytes_max }
+impl<'a> Neighbourhood<'a> {
+    fn new(window: &'a Window, reach: Reach, bytes_max: usize) -> Neighbourhood<'a> {
+        Neighbourhood {
+            window,
+            reach,
+            entries: Vec::new(),
+            footprint: Footprint::new(window),
+            bytes_max,
+        }
     }
 
     /// Reads the margin before the first change.
@@ -181,7 +172,8 @@ impl Neighbourhood {
         let mut margin = self.reach.margin_before(sort_keys(partition, first.row, first.copies));
         space.scan_back(partition, first.row, &mut |row, value| {
             let old = Copies::decode(value);
-            if !margin.takes(sort_keys(partition, row, old), old.count.unsigned_abs()) {
+            let keys = sort_keys(partition, row, old);
+            if !margin.takes_sparse(keys, old.count.unsigned_abs(), &self.window.has_values(row)) {
                 return ControlFlow::Break(());
             }
             self.push(row, old.count, old)
@@ -222,7 +214,7 @@ impl Neighbourhood {
 
             // An unchanged row is needed only within the margin.
             let margin = margin.as_mut().expect("the scan begins at a change");
-            if !margin.takes(keys, old.count.unsigned_abs()) {
+            if !margin.takes_sparse(keys, old.count.unsigned_abs(), &self.window.has_values(row)) {
                 return ControlFlow::Break(());
             }
             self.push(row, old.count, old)

@@ -170,10 +170,14 @@ impl Window {
         })
     }
 
-    /// Returns true if the result can differ from that of evaluating whole partitions.
+    /// Returns true if the result can differ from the one that cluster version 10 computes.
     #[must_use]
-    pub fn differs_from_whole_partitions(&self) -> bool {
-        matches!(&self.functions, Functions::Frames(frames) if frames.differs_from_whole_partitions)
+    pub fn is_revised(&self) -> bool {
+        match &self.functions {
+            Functions::Frames(frames) => frames.differs_from_whole_partitions,
+            Functions::Others(functions) => functions.iter().any(|it| it.is_revised()),
+            Functions::Ranks(_) | Functions::Running(_) => false,
+        }
     }
 
     /// See [`super::Graph::description`].
@@ -189,6 +193,7 @@ impl Window {
                 Rank::Sparse => "rank",
                 Rank::Dense => "dense rank",
             })),
+            Functions::Others(others) if self.is_revised() => format!("{} revised", others.len()),
             Functions::Others(others) => others.len().to_string(),
             Functions::Frames(frames) => frames.description(),
             Functions::Running(running) => running.functions.len().to_string(),
@@ -311,15 +316,24 @@ impl Window {
             let count: usize = version.rows.iter().map(|(_, ranked)| ranked.copies as usize).sum();
             let partition = rows.slice(start, count);
             start += count;
-            let values = functions.iter().map(|function| function.evaluate(&partition).ok());
-            let extend =
-                |values| self.extended(&partition, values, vec![version.weight; count]).ok();
-            let Some(part) = values.collect::<Option<_>>().and_then(extend) else {
+            let Some(part) = self.with_values(functions, &partition, vec![version.weight; count])
+            else {
                 return Ok(None);
             };
             parts.push(part);
         }
         Ok(Some(Changes::concat(&self.output.schema, parts)?))
+    }
+
+    /// Returns the output for consecutive rows of a partition, or `None` if a function fails.
+    pub(super) fn with_values(
+        &self,
+        functions: &[Arc<dyn WindowFunction>],
+        rows: &RecordBatch,
+        weights: Vec<i64>,
+    ) -> Option<Changes> {
+        let values = functions.iter().map(|function| function.evaluate(rows).ok());
+        self.extended(rows, values.collect::<Option<_>>()?, weights).ok()
     }
 
     /// Returns a row for each copy, because copies can differ in a function's value.

@@ -267,7 +267,7 @@ impl<'a> Relations<'a> {
         let reference = Reference::of(view, &context.compiler, catalog, views)?;
         *reference.time.lock() = Some(self.time);
         let planning = context.empty_planning().await?;
-        let plan = self.bind(&reference.settled(&planning.state)?.plan, None)?;
+        let plan = self.bind(&reference.settled(&planning.state, view)?.plan, None)?;
         let prepared = Arc::new((context, planning.without_rewrites(), plan));
         let run = move |_| {
             let prepared = Arc::clone(&prepared);

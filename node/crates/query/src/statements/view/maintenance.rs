@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::meta::holds::Inputs;
-use alluvium_core::meta::version::{ClusterVersionTooLow, DATAFLOW_HISTORY, TIME_IN_VIEWS};
+use alluvium_core::meta::version::{
+    ClusterVersionTooLow, DATAFLOW_HISTORY, SHARED_STATE, TIME_IN_VIEWS,
+};
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
@@ -65,6 +67,25 @@ pub(super) fn compile(
         ));
         compiled
     }))
+}
+
+/// Returns the option of this name for a new view or a replacement.
+///
+/// A dataflow keeps its operators if its query stays, or if an heir may need its state.
+pub(super) fn divides_windows(
+    context: &Context,
+    definition: &ViewDefinition,
+    views: &ViewCatalog,
+) -> bool {
+    let has_history =
+        |view: &View| context.host.view_holds().is_some_and(|holds| holds.lost(view.id).is_some());
+    let former = views.get(&definition.name).map(|entry| &*entry.current);
+    match former.filter(|view| view.definition.options.dataflow) {
+        Some(view) if view.definition.query == definition.query || has_history(view) => {
+            view.definition.options.divides_windows
+        }
+        Some(_) | None => SHARED_STATE <= context.host.cluster_version(),
+    }
 }
 
 /// Returns a view that is not in the catalog yet, so that its companions can be tried.

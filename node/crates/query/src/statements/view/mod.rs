@@ -145,6 +145,7 @@ pub(crate) async fn create_view(
         name_columns(context, &mut definition, columns)?;
     }
     let mut done = QueryResult::done(tag);
+    definition.options.divides_windows = maintenance::divides_windows(context, &definition, &views);
     let compiled = shards::compile(context, &mut definition, &catalog, &views, &mut done.notices)?;
     context.check_view_rows(&compiled.reads)?;
     alluvium_dialect::bytea::check_view(compiled.plan.query())?;
@@ -154,12 +155,7 @@ pub(crate) async fn create_view(
     if definition.options.change_log.is_some() {
         change_log::check_columns(&compiled.schema)?;
     }
-    let has_column = |column: &IndexColumn| compiled.schema.index_of(&column.name).is_ok();
-    definition.options.indexes.retain(|index| index.columns.iter().all(has_column));
-    definition.reads = compiled.reads.clone();
-    definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
-    definition.options.dataflow = compiled.dataflow.is_some();
-    definition.options.layered = compiled.dataflow.as_ref().is_some_and(|plan| plan.is_layered());
+    record_plan(&mut definition, &compiled);
     if !maintenance::scans_at_each_read(&definition, &compiled, &views) {
         let trial = maintenance::on_trial(&definition, &compiled);
         let read = context.query_companion(&trial, &catalog, &views).unwrap_or(trial);
@@ -236,6 +232,17 @@ pub(crate) async fn create_view(
         done.notices.extend(Box::pin(stored_plans::store_new(context, &name)).await);
     }
     Ok(done)
+}
+
+/// Completes a definition with what its compilation has decided.
+fn record_plan(definition: &mut ViewDefinition, compiled: &CompiledView) {
+    let has_column = |column: &IndexColumn| compiled.schema.index_of(&column.name).is_ok();
+    definition.options.indexes.retain(|index| index.columns.iter().all(has_column));
+    definition.reads = compiled.reads.clone();
+    definition.folds = compiled.maintained.as_ref().map(|part| part.stream.id);
+    definition.options.dataflow = compiled.dataflow.is_some();
+    definition.options.divides_windows &= definition.options.dataflow;
+    definition.options.layered = compiled.dataflow.as_ref().is_some_and(|plan| plan.is_layered());
 }
 
 /// Replaces `view`, which compiles to `known`, with a generation that inherits its state. Returns

@@ -164,7 +164,11 @@ fn optimize(
     if options.horizon_delay().is_some() {
         query = as_of_ahead::rewrite(sessions::rewrite(query)?)?;
     }
-    Ok(timers::separate(prepare::prepare(state, query)?)?)
+    let mut plan = prepare::prepare(state, query)?;
+    if options.divides_windows {
+        plan = windows::divide(plan, state)?;
+    }
+    Ok(timers::separate(plan)?)
 }
 
 /// Returns the empty graph of a view.

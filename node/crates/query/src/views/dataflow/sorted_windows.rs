@@ -35,9 +35,11 @@ pub(super) struct SortedWindow {
 impl Reads {
     pub fn of(functions: &Functions) -> Reads {
         match functions {
-            // A horizon frees by rows and by times, but not by groups.
+            // A horizon frees by rows and by times, but not by groups or values.
             Functions::Frames(frames)
-                if frames.reach.before.groups != 0 || frames.reach.after.groups != 0 =>
+                if frames.reach.before.groups != 0
+                    || frames.reach.after.groups != 0
+                    || !frames.sparse_columns.is_empty() =>
             {
                 Reads::All
             }

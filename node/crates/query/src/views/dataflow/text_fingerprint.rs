@@ -28,7 +28,7 @@ pub(super) fn of_view(
     // Neither release may take state for its own that the other has stored or computed otherwise.
     let is_newer = |node: &Node| match &node.operator {
         Operator::Join(join) => join.bands.is_some(),
-        Operator::Window(window) => window.differs_from_whole_partitions(),
+        Operator::Window(window) => window.is_revised(),
         _ => false,
     };
     let suffix = if nodes.iter().any(is_newer) { "|newer" } else { "" };

@@ -1,10 +1,13 @@
 //! Translates window functions and `LIMIT`, and recognizes top-N queries.
 //!
 //! `reach` finds the functions that read only the rows near their own, and `frames` compiles them.
-//! `running` compiles those that can go on from a subtotal.
+//! `running` compiles those that can go on from a subtotal, and `mixed` keeps the two kinds apart.
+//! `accumulators` chooses the state of an aggregate.
 //! `streams` evaluates any function on rows that are not in memory.
 
+mod accumulators;
 mod frames;
+mod mixed;
 mod moving_sum;
 mod reach;
 mod running;
@@ -30,6 +33,7 @@ use datafusion::logical_expr::{
 use datafusion::physical_plan::WindowExpr;
 use datafusion::physical_planner::create_window_expr;
 
+use self::accumulators::{is_exact_total, is_revised, keeps_values, runs_backwards};
 use self::frames::FramedInput;
 use super::builder::{Builder, Edge, column_of, listed, unstorable};
 use super::lower::{options_of, sorted_columns};
@@ -37,7 +41,8 @@ use super::sorted_windows::{Reads, SortedWindow};
 use crate::views::evaluate_error;
 use crate::views::fold::maintained_part::Physical;
 
-pub(super) use self::moving_sum::MovingSum;
+pub(super) use self::accumulators::replacement;
+pub(super) use self::mixed::divide;
 pub(super) use self::reach::reach_of;
 
 const BOUNDED: &str = "its input is stored in order, and a change reads only the leading rows";
@@ -57,10 +62,18 @@ struct OverPartition {
     filter: Option<Physical>,
     /// True if the value is a constant, or the first argument of some row.
     chooses: bool,
+    /// True if its accumulator grows with the frame.
+    keeps_values: bool,
+    /// True if those values have a limit, which they lack only in a shard of cluster version 10.
+    has_limit: bool,
+    is_revised: bool,
+    /// For an exact total with `DISTINCT`, the function without that.
+    without_distinct: Option<Arc<dyn WindowExpr>>,
 }
 
 impl Evaluate for OverPartition {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
+        self.check_size(rows)?;
         self.function.evaluate(rows).map_err(|error| evaluate_error::from_sql(error.into()))
     }
 
@@ -77,6 +90,10 @@ impl Evaluate for OverPartition {
 impl dataflow::WindowFunction for OverPartition {
     fn stream(&self) -> Result<Box<dyn ValueStream>, EvaluateError> {
         self.stream_from(None)
+    }
+
+    fn is_revised(&self) -> bool {
+        self.is_revised
     }
 
     fn has_large_values(&self) -> bool {
@@ -128,7 +145,9 @@ impl Builder<'_> {
             let columns = node.schema.iter().take(width);
             let columns = columns.map(|(table, field)| (table.cloned(), Arc::clone(field)));
             let columns = DFSchema::new_with_metadata(columns.collect(), Default::default())?;
-            let functions = self.window_functions(exprs, &columns)?;
+            let calls =
+                Vec::from_iter(exprs.iter().map(|expr| self.over_partitions(expr, &columns)));
+            let functions = self.window_functions(&calls, &columns)?;
             for expr in exprs {
                 self.describe(expr, &columns)?;
             }
@@ -208,6 +227,16 @@ impl Builder<'_> {
         Ok(Edge { order: sorted_columns(order, input.schema()), ..edge })
     }
 
+    /// Returns the call to evaluate on whole partitions.
+    fn over_partitions(&self, expr: &Expr, columns: &DFSchema) -> Expr {
+        let Some(call) = function_of(expr) else { return expr.clone() };
+
+        // A shard that nodes of cluster version 10 share must compute what they do.
+        let function = replacement(call, columns, self.has_shards && runs_backwards(call));
+        let function = function.filter(|_| !(self.has_shards && call.params.distinct));
+        function.map_or_else(|| expr.clone(), |fun| WindowFunction { fun, ..call.clone() }.into())
+    }
+
     /// Compiles window functions over `columns`.
     fn window_functions(
         &self,
@@ -222,12 +251,20 @@ impl Builder<'_> {
             return Err(SqlError::internal(format!("{expr} is not a window function")));
         };
         let context = PhysicalPlanningContext::default();
-        let function = create_window_expr(expr, columns, self.state.execution_props(), &context)?;
+        let compile =
+            |expr: &Expr| create_window_expr(expr, columns, self.state.execution_props(), &context);
+        let function = compile(expr)?;
+        let mut plain = call.clone();
+        let has_plain = std::mem::take(&mut plain.params.distinct) && is_exact_total(call, columns);
         let filter = call.params.filter.as_deref().cloned();
         Ok(OverPartition {
             arguments: function.expressions().into_iter().map(Physical).collect(),
             filter: filter.map(|it| Physical::new(self.state, it, columns)).transpose()?,
             chooses: CHOOSING.contains(&call.fun.name()),
+            keeps_values: keeps_values(call, columns),
+            has_limit: !self.has_shards && keeps_values(call, columns),
+            is_revised: !self.has_shards && is_revised(call, columns),
+            without_distinct: has_plain.then(|| compile(&plain.into())).transpose()?,
             call: call.clone(),
             function,
         })

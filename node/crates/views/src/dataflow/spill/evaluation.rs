@@ -20,7 +20,8 @@ use crate::dataflow::running::{SPACING, Subtotal};
 use crate::dataflow::window::{Functions, Rank, Window};
 use crate::fold::{Evaluate, EvaluateError};
 
-/// A window function. [`Evaluate::evaluate`] gets all rows of a partition, in order.
+/// A window function. [`Evaluate::evaluate`] gets all rows of a partition, in order. If that
+/// fails, the rows spill, and the stream decides which of them have a value.
 pub trait WindowFunction: Evaluate {
     /// Begins to evaluate it on rows that are not in memory.
     ///
@@ -30,6 +31,9 @@ pub trait WindowFunction: Evaluate {
 
     /// Returns true if the value of each row can be as large as all the rows that it reads.
     fn has_large_values(&self) -> bool;
+
+    /// Returns true if cluster version 10 can compute other bits on the same rows.
+    fn is_revised(&self) -> bool;
 }
 
 /// The values of a window function for one row after the other. They must equal those of an
@@ -38,7 +42,7 @@ pub trait ValueStream: Send {
     /// Returns the values of the next rows: at least one, and at most `count`, all of which exist.
     ///
     /// # Errors
-    /// Fails if the first of them has no value.
+    /// Fails if the first of them has no value. A function with a reach goes on after that row.
     fn next(&mut self, rows: &mut PartitionRows<'_>, count: usize)
     -> Result<ArrayRef, StreamError>;
 
@@ -95,8 +99,7 @@ struct Evaluation {
     subtotal_position: u64,
     /// The subtotal from which running totals go on.
     start: Option<Subtotal>,
-    /// Each function, with the values that it has returned ahead of the others.
-    streams: Vec<(Box<dyn ValueStream>, Option<ArrayRef>)>,
+    streams: Vec<Stream>,
     ranks: Position,
     /// The last row of which a copy lay before the end of the bound.
     last_within: Option<Arc<[u8]>>,
@@ -105,6 +108,13 @@ struct Evaluation {
     /// See [`Failure::first`].
     first_failed: Option<Vec<u8>>,
     ready: VecDeque<Evaluated>,
+}
+
+/// One function.
+struct Stream {
+    values: Box<dyn ValueStream>,
+    /// The values that it has returned ahead of the other functions.
+    ahead: Option<ArrayRef>,
 }
 
 impl From<StepError> for Interruption {
@@ -235,7 +245,15 @@ impl Evaluation {
         let due = (self.subtotal_position + SPACING as u64).saturating_sub(page.start) as usize;
         let subtotal_end =
             (due.max(first + 1)..=end).find(|end| has_subtotals && page.ends_peers(end - 1));
-        let values = self.values(source, subtotal_end.unwrap_or(end) - first)?;
+        let values = match self.values(source, subtotal_end.unwrap_or(end) - first) {
+            Err(StreamError::Function(error))
+                if matches!(window.functions, Functions::Frames(_)) =>
+            {
+                self.push(&page.keys[first], Outcome::Failed(error.reason));
+                return Ok(());
+            }
+            values => values?,
+        };
         let end = first + values[0].len();
 
         // Convert the values to the types of their columns, which can fail for single rows.
@@ -259,7 +277,8 @@ impl Evaluation {
         Ok(())
     }
 
-    /// Returns the values of all functions for equally many rows, from one up to `count`.
+    /// Returns the values of all functions for equally many rows, from one up to `count`. If a
+    /// function fails on the first row, all pass over that row.
     fn values(
         &mut self,
         source: &Source<'_>,
@@ -267,20 +286,26 @@ impl Evaluation {
     ) -> Result<Vec<ArrayRef>, StreamError> {
         if self.streams.is_empty() {
             let streams = source.window.functions.streams(self.start.as_ref())?;
-            self.streams = streams.into_iter().map(|stream| (stream, None)).collect();
+            self.streams =
+                streams.into_iter().map(|values| Stream { values, ahead: None }).collect();
         }
         let mut rows = PartitionRows { source, pages: &mut self.pages };
         let mut columns = Vec::with_capacity(self.streams.len());
-        for (stream, ahead) in &mut self.streams {
-            let values = ahead.take().map_or_else(|| stream.next(&mut rows, count), Ok)?;
-            count = count.min(values.len());
-            columns.push(values);
+        for Stream { values, ahead } in &mut self.streams {
+            let column = match ahead.take().map_or_else(|| values.next(&mut rows, count), Ok) {
+                Err(StreamError::Step(error)) => return Err(error.into()),
+                column => column,
+            };
+            count = count.min(column.as_ref().map_or(1, |values| values.len()));
+            columns.push(column);
         }
-        for ((_, ahead), values) in self.streams.iter_mut().zip(&mut columns) {
-            *ahead = (count < values.len()).then(|| values.slice(count, values.len() - count));
+        for (stream, column) in self.streams.iter_mut().zip(&mut columns) {
+            let Ok(values) = column else { continue };
+            stream.ahead =
+                (count < values.len()).then(|| values.slice(count, values.len() - count));
             *values = values.slice(0, count);
         }
-        Ok(columns)
+        columns.into_iter().collect()
     }
 
     /// Ranks the rows of a page from the index `first` on.
@@ -323,8 +348,8 @@ impl Evaluation {
     /// Attaches the state of the functions to the last row.
     fn add_subtotal(&mut self) -> Result<(), StepError> {
         let mut state = Vec::new();
-        for (stream, _) in &mut self.streams {
-            state.extend(stream.state().map_err(|error| ArrowError::ComputeError(error.reason))?);
+        for Stream { values, .. } in &mut self.streams {
+            state.extend(values.state().map_err(|error| ArrowError::ComputeError(error.reason))?);
         }
         if let Some(last) = self.ready.back_mut() {
             last.subtotal = Some(Subtotal { key: last.input.peers().to_vec(), state });

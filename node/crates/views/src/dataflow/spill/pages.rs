@@ -87,6 +87,7 @@ pub struct PartitionRows<'a> {
 }
 
 /// Evaluates expressions on [`PartitionRows`], at positions that never decrease.
+#[derive(Clone)]
 pub struct ColumnReader {
     expressions: Vec<Arc<dyn Evaluate>>,
     page: Option<Arc<Page>>,
@@ -197,12 +198,10 @@ impl PartitionRows<'_> {
         self.source.page_bytes()
     }
 
-    /// Checks the size of a function's state.
-    ///
-    /// # Errors
-    /// Fails with [`StepError::TooLarge`] if the node cannot hold it.
-    pub fn check_state(&self, bytes: usize) -> Result<(), StepError> {
-        self.source.context.check_frame(bytes)
+    /// Returns the memory in which a function may keep what it could also read again.
+    #[must_use]
+    pub fn cache_bytes(&self) -> usize {
+        self.source.context.cache_bytes()
     }
 
     /// Moves `page` forward to the one that has a position, or else to the last one.

@@ -62,7 +62,8 @@ impl Source<'_> {
         let mut margin = reach.margin_before(keys);
         self.rows.scan_back(partition, changed, &mut |row, value| {
             let old = Copies::decode(value);
-            if !margin.takes(sort_keys(partition, row, old), old.count.unsigned_abs()) {
+            let keys = sort_keys(partition, row, old);
+            if !margin.takes_sparse(keys, old.count.unsigned_abs(), &self.window.has_values(row)) {
                 return ControlFlow::Break(());
             }
             row.clone_into(&mut first);
@@ -78,7 +79,8 @@ impl Source<'_> {
             let keys = &row.key[partition.len()..row.peers];
             if row.copies[OLD] != row.copies[NEW] {
                 margin = reach.margin_after(keys);
-            } else if !margin.takes(keys, row.copies[OLD]) {
+            } else if !margin.takes_sparse(keys, row.copies[OLD], &self.window.has_values(row.key))
+            {
                 end = Some(row.key.to_vec());
                 return ControlFlow::Break(());
             }

@@ -172,6 +172,7 @@ impl Shape {
             options: ViewOptions {
                 extends: None,
                 layered: false,
+                divides_windows: false,
                 retention: self.retention.map(micros),
                 lateness: micros(self.lateness),
                 emit_final_after: None,

@@ -86,7 +86,7 @@ impl<'a> QueryAudit<'a> {
         }
 
         let planning = self.context.empty_planning().await?;
-        let settled = reference.settled(&planning.state)?;
+        let settled = reference.settled(&planning.state, self.view)?;
         if let Some(difference) = difference.filter(|_| !settled.has_choices) {
             return Ok(Outcome::Differs(difference));
         }

@@ -16,7 +16,7 @@ use datafusion::logical_expr::{
 };
 
 use super::exact_sum::ExactSum;
-use crate::views::dataflow::windows::{MovingSum, function_of, reach_of, same_window};
+use crate::views::dataflow::windows::{function_of, reach_of, replacement, same_window};
 
 /// The window functions that give all rows that tie the same value.
 pub(super) const RANKS: [&str; 4] = ["rank", "dense_rank", "percent_rank", "cume_dist"];
@@ -64,10 +64,9 @@ fn all_columns(schema: &DFSchema) -> Vec<SortExpr> {
 
 /// Gives each function a node of its own, since those of one node must have the same order.
 fn settle_window(window: Window) -> Result<Transformed<LogicalPlan>> {
-    let adds_doubles =
-        |call| MovingSum::replacing(call, &window.schema).is_ok_and(|sum| sum.is_some());
+    let may_be_replaced = |call| replacement(call, &window.schema, true).is_some();
     let mut calls = window.window_expr.iter().filter_map(function_of);
-    if !calls.any(|call| counts_rows(call) || adds_doubles(call)) {
+    if !calls.any(|call| counts_rows(call) || may_be_replaced(call)) {
         return Ok(Transformed::no(LogicalPlan::Window(window)));
     }
     let mut plan = Arc::unwrap_or_clone(window.input);
@@ -84,8 +83,7 @@ fn settle_window(window: Window) -> Result<Transformed<LogicalPlan>> {
                 call.params.order_by.extend(tie_order.iter().cloned());
             }
             if let Expr::WindowFunction(call) = &mut call
-                && has_reach
-                && let Some(exact) = MovingSum::replacing(call, plan.schema())?
+                && let Some(exact) = replacement(call, plan.schema(), has_reach)
             {
                 call.fun = exact;
             }

@@ -25,6 +25,7 @@ use datafusion::logical_expr::LogicalPlan;
 use super::clock::{self, SharedTime};
 use super::inline::{Inlined, inline};
 use super::prepare::prepare;
+use super::windows::divide;
 use crate::views::{ViewCompiler, window_rewrite};
 
 pub(crate) use self::certainty::{Certainty, has_floats};
@@ -80,9 +81,17 @@ impl Reference {
     }
 
     /// Returns the second reference.
-    pub(crate) fn settled(&self, state: &SessionState) -> Result<SettledPlan, SqlError> {
+    pub(crate) fn settled(
+        &self,
+        state: &SessionState,
+        view: &View,
+    ) -> Result<SettledPlan, SqlError> {
         // Ties are ordered by the columns that the optimizer keeps, so start from the same plan.
-        let settled = choices::settle(prepare(state, self.query.clone())?)?;
+        let mut plan = prepare(state, self.query.clone())?;
+        if view.definition.options.divides_windows {
+            plan = divide(plan, state)?;
+        }
+        let settled = choices::settle(plan)?;
         let columns = certainty::of_columns(&settled.data);
         let is_certain = |columns: &Vec<Certainty>| columns.iter().all(Certainty::is_exact);
         let has_choices = settled.transformed || !columns.as_ref().is_some_and(is_certain);

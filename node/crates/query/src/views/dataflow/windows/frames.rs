@@ -1,25 +1,25 @@
 //! Compiles window functions that have a reach, so that they can be evaluated on any part of a
 //! partition.
 //!
-//! A function must then neither fail because of one row, nor round in a way that depends on where
-//! the evaluation began. Three rewrites see to that:
+//! A value or failure must then not depend on where the evaluation began. Three rewrites see to it:
 //!
 //! - An argument that can fail is computed before the window, which leaves out just its row.
-//! - A sum that can overflow is computed in a wider type, which the operator narrows row by row.
-//! - Doubles are added exactly.
+//! - So is a sort key that is a float, which then has the canonical value by which rows are stored.
+//! - An accumulator that keeps a trace of the rows that have left its frame is replaced.
 
 use std::sync::Arc;
 
+use alluvium_functions::numbers::sliding::is_recomputed;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Frames;
 use arrow::datatypes::{DataType, Field};
 use datafusion::common::{Column, DFSchema};
 use datafusion::logical_expr::expr::WindowFunction;
-use datafusion::logical_expr::{Expr, ExprSchemable, cast};
+use datafusion::logical_expr::{Expr, ExprSchemable, WindowFrameUnits};
 
+use super::accumulators::{is_revised, replacement};
 use super::function_of;
-use super::moving_sum::MovingSum;
-use super::reach::{reach_of, whole_digits};
+use super::reach::{passes_nulls, reach_of, whole_digits};
 use crate::views::dataflow::builder::{Builder, Edge, listed};
 
 /// The most digits of a decimal whose `sum` still has ten more. No frame has 10^10 rows.
@@ -31,6 +31,14 @@ pub(super) struct FramedInput {
     pub edge: Edge,
     /// The columns of `edge`: those of the window's input, and then the computed arguments.
     pub columns: DFSchema,
+}
+
+/// The expressions that are computed before the window.
+#[derive(Default)]
+struct Arguments {
+    exprs: Vec<Expr>,
+    /// The columns of the extended input that are sort keys.
+    keys: Vec<usize>,
 }
 
 impl Builder<'_> {
@@ -45,12 +53,13 @@ impl Builder<'_> {
         let Some(reach) = reach_of(exprs, columns) else { return Ok(None) };
 
         // Rewrite the calls.
-        let mut arguments = Vec::new();
+        let mut arguments = Arguments::default();
         let mut calls = Vec::new();
         let mut differs_from_whole_partitions = false;
         for written in exprs.iter().filter_map(function_of) {
-            let call = rewritten(written, columns, &mut arguments)?;
-            differs_from_whole_partitions |= call != *written;
+            let mut call = arguments.take_from(written, columns)?;
+            differs_from_whole_partitions |= call != *written || !is_as_written(written, columns)?;
+            call.fun = replacement(written, columns, true).unwrap_or(call.fun);
             calls.push(Expr::WindowFunction(Box::new(call)));
         }
 
@@ -59,6 +68,7 @@ impl Builder<'_> {
         }
 
         // Append the arguments that they no longer compute to the input.
+        let Arguments { exprs: arguments, keys } = arguments;
         let mut fields = input.schema.fields().to_vec();
         let named = columns.iter().map(|(table, field)| (table.cloned(), Arc::clone(field)));
         let mut named = Vec::from_iter(named);
@@ -74,50 +84,71 @@ impl Builder<'_> {
             let operator = format!("Arguments: {}", listed(&arguments));
             let kept = columns.columns().into_iter().map(Expr::Column);
             let projected = Vec::from_iter(kept.chain(arguments));
-            self.project((input, columns), &projected, (&fields, &[]), operator)?
+            self.project((input, columns), &projected, (&fields, &keys), operator)?
         };
 
         // Compile the calls over the extended input.
         let columns = DFSchema::new_with_metadata(named, Default::default())?;
         let functions = self.window_functions(&calls, &columns)?;
-        let frames = Frames { functions, reach, differs_from_whole_partitions };
+        let sparse = calls.iter().filter_map(function_of).filter(|call| passes_nulls(call));
+        let sparse = sparse.flat_map(|call| call.params.args[0].column_refs());
+        let sparse_columns =
+            sparse.map(|it| columns.index_of_column(it)).collect::<Result<_, _>>()?;
+        let frames = Frames { functions, reach, sparse_columns, differs_from_whole_partitions };
         Ok(Some(FramedInput { frames, edge, columns }))
     }
 }
 
-/// Returns a call that cannot fail and does not round. Moves what can fail to `arguments`.
-fn rewritten(
-    written: &WindowFunction,
-    columns: &DFSchema,
-    arguments: &mut Vec<Expr>,
-) -> Result<WindowFunction, SqlError> {
-    let mut call = written.clone();
-    for argument in call.params.args.iter_mut().chain(call.params.filter.as_deref_mut()) {
-        if can_fail(argument, columns)? {
-            let column = Expr::Column(Column::from_name(argument_name(arguments.len())));
-            arguments.push(std::mem::replace(argument, column));
+impl Arguments {
+    /// Returns a call that reads columns in place of the expressions that it must not compute.
+    fn take_from(
+        &mut self,
+        written: &WindowFunction,
+        columns: &DFSchema,
+    ) -> Result<WindowFunction, SqlError> {
+        let mut call = written.clone();
+        for argument in call.params.args.iter_mut().chain(call.params.filter.as_deref_mut()) {
+            if can_fail(argument, columns)? {
+                self.take(argument);
+            }
         }
+        let compares_keys = call.params.window_frame.units != WindowFrameUnits::Rows
+            && !matches!(call.fun.name(), "lag" | "lead");
+        for key in &mut call.params.order_by {
+            if compares_keys && key.expr.get_type(columns)?.is_floating() {
+                self.keys.push(columns.fields().len() + self.exprs.len());
+                self.take(&mut key.expr);
+            }
+        }
+        Ok(call)
     }
 
-    // Only totals can overflow or round.
-    if let Some(exact) = MovingSum::replacing(written, columns)? {
-        call.fun = exact;
-        return Ok(call);
+    fn take(&mut self, expr: &mut Expr) {
+        let column = Expr::Column(Column::from_name(argument_name(self.exprs.len())));
+        self.exprs.push(std::mem::replace(expr, column));
     }
-    let ("sum" | "avg", [value]) = (written.fun.name(), written.params.args.as_slice()) else {
-        return Ok(call);
-    };
-    let is_mean = written.fun.name() == "avg";
-    let wider = match value.get_type(columns)? {
-        _ if is_mean => return Ok(call),
-        DataType::Int64 if !is_narrow_integer(value, columns)? => DataType::Decimal128(19, 0),
-        DataType::Decimal128(digits, places) if SUMMED_DIGITS_MAX < digits => {
-            DataType::Decimal256(digits, places)
+}
+
+/// Returns true if a function gives each frame the value that it has in a whole partition. One that
+/// can fail does not, because its failure would quarantine that partition.
+fn is_as_written(call: &WindowFunction, columns: &DFSchema) -> Result<bool, SqlError> {
+    let Some(value) = call.params.args.first() else { return Ok(false) };
+    Ok(match (call.fun.name(), value.get_type(columns)?) {
+        _ if is_revised(call, columns) => false,
+        (
+            "lag" | "lead" | "first_value" | "last_value" | "nth_value" | "count" | "min" | "max",
+            _,
+        ) => true,
+        ("sum", DataType::Int64) => is_narrow_integer(value, columns)?,
+        ("sum", DataType::Decimal128(digits, 0..)) => digits <= SUMMED_DIGITS_MAX,
+        ("sum", input) => whole_digits(&input).is_some(),
+        // A mean cannot overflow if its type holds every value.
+        ("avg", input) => {
+            let output = Expr::from(call.clone()).get_type(columns)?;
+            whole_digits(&input).is_some_and(|digits| Some(digits) <= whole_digits(&output))
         }
-        _ => return Ok(call),
-    };
-    call.params.args[0] = cast(call.params.args[0].clone(), wider);
-    Ok(call)
+        (name, _) => is_recomputed(name),
+    })
 }
 
 /// Returns false for a column, a constant, and a cast of one to a type that holds every value.

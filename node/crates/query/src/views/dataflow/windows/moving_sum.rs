@@ -1,68 +1,60 @@
 //! `sum` and `avg` of the doubles in a moving frame, whose bits depend on that frame alone.
 //!
-//! The total is kept exactly, so adding the negation of a value removes it without a trace. That
-//! does not hold for a value that is not finite or could make the total overflow. Such values stay
-//! out of the total, and a frame that has one is added up anew.
+//! The total is kept exactly, so adding the negation of a value removes it without a trace. Values
+//! that could make it overflow have a total of their own, in a larger unit. Those that are not
+//! finite are counted.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
-
-use arrow::array::{Array, ArrayRef, AsArray};
+use arrow::array::{ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Float64Type};
-use datafusion::common::{DFSchema, Result, ScalarValue, internal_err};
-use datafusion::logical_expr::expr::WindowFunction;
+use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::function::AccumulatorArgs;
-use datafusion::logical_expr::{
-    Accumulator, AggregateUDF, AggregateUDFImpl, ExprSchemable, Signature, Volatility,
-    WindowFunctionDefinition,
-};
+use datafusion::logical_expr::{Accumulator, AggregateUDFImpl, Signature, Volatility};
 
 use crate::views::dataflow::reference::exact_sum::Expansion;
 
 /// The largest magnitude of which 2^63 values add up without overflow.
 const ORDINARY_MAX: f64 = 1e288;
 
+/// The unit in which larger values are ordinary. Dividing by a power of two is exact.
+const LARGE_UNIT: f64 = (1_u128 << 70) as f64;
+
+const NAMES: [&str; 2] = ["moving_sum", "moving_avg"];
+
 /// The aggregate function.
 #[derive(Debug, PartialEq, Eq, Hash)]
-pub(crate) struct MovingSum {
+pub(super) struct MovingSum {
     is_mean: bool,
     signature: Signature,
 }
 
-/// The values of the current frame.
+/// The totals of the current frame.
 #[derive(Debug, Default)]
 struct Frame {
     is_mean: bool,
-    /// The values that are not null, from the oldest to the newest.
-    values: VecDeque<f64>,
-    /// The total of the ordinary ones.
-    total: Expansion,
-    /// The number of the others.
-    extremes: usize,
+    /// The number of values that are not null.
+    count: i64,
+    ordinary: Expansion,
+    large: Expansion,
+    /// The numbers of positive and negative infinities. A NaN counts as one of each.
+    infinities: [i64; 2],
 }
 
 impl MovingSum {
-    /// Returns the function that takes the place of a call's, if that is a sum or mean of doubles.
-    pub fn replacing(
-        call: &WindowFunction,
-        columns: &DFSchema,
-    ) -> Result<Option<WindowFunctionDefinition>> {
-        let (name @ ("sum" | "avg"), [value]) = (call.fun.name(), call.params.args.as_slice())
-        else {
-            return Ok(None);
-        };
-        if value.get_type(columns)? != DataType::Float64 {
-            return Ok(None);
+    pub fn new(is_mean: bool) -> MovingSum {
+        MovingSum {
+            is_mean,
+            signature: Signature::exact(vec![DataType::Float64], Volatility::Immutable),
         }
-        let signature = Signature::exact(vec![DataType::Float64], Volatility::Immutable);
-        let function = AggregateUDF::from(MovingSum { is_mean: name == "avg", signature });
-        Ok(Some(WindowFunctionDefinition::AggregateUDF(Arc::new(function))))
+    }
+
+    pub fn is_named(name: &str) -> bool {
+        NAMES.contains(&name)
     }
 }
 
 impl AggregateUDFImpl for MovingSum {
     fn name(&self) -> &str {
-        if self.is_mean { "moving_avg" } else { "moving_sum" }
+        NAMES[usize::from(self.is_mean)]
     }
 
     fn signature(&self) -> &Signature {
@@ -79,39 +71,30 @@ impl AggregateUDFImpl for MovingSum {
 }
 
 impl Frame {
-    fn sum(&self) -> f64 {
-        if self.extremes == 0 {
-            return self.total.total();
+    /// Adds values with a weight of 1 or -1.
+    fn add(&mut self, values: &ArrayRef, weight: i64) {
+        for value in values.as_primitive::<Float64Type>().iter().flatten() {
+            self.count += weight;
+            if value.abs() <= ORDINARY_MAX {
+                self.ordinary.add(weight as f64 * value);
+            } else if value.is_finite() {
+                self.large.add(weight as f64 * value / LARGE_UNIT);
+            } else {
+                self.infinities[0] += weight * i64::from(value != f64::NEG_INFINITY);
+                self.infinities[1] += weight * i64::from(value != f64::INFINITY);
+            }
         }
-        let mut total = Expansion::default();
-        self.values.iter().for_each(|value| total.add(*value));
-        total.total()
     }
 }
 
 impl Accumulator for Frame {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for value in values[0].as_primitive::<Float64Type>().iter().flatten() {
-            self.values.push_back(value);
-            if is_ordinary(value) {
-                self.total.add(value);
-            } else {
-                self.extremes += 1;
-            }
-        }
+        self.add(&values[0], 1);
         Ok(())
     }
 
-    /// Rows leave a frame in the order in which they entered it.
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let count = values[0].len() - values[0].null_count();
-        for value in self.values.drain(..count) {
-            if is_ordinary(value) {
-                self.total.add(-value);
-            } else {
-                self.extremes -= 1;
-            }
-        }
+        self.add(&values[0], -1);
         Ok(())
     }
 
@@ -120,11 +103,14 @@ impl Accumulator for Frame {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let divisor = if self.is_mean { self.values.len() as f64 } else { 1.0 };
-        let result = self.sum() / divisor;
-        // The sum of both infinities is a NaN with a sign, which would sort first.
-        let result = if result.is_nan() { f64::NAN } else { result };
-        Ok(ScalarValue::Float64((!self.values.is_empty()).then_some(result)))
+        let divisor = if self.is_mean { self.count as f64 } else { 1.0 };
+        let result = match self.infinities {
+            [0, 0] => (self.ordinary.total() + LARGE_UNIT * self.large.total()) / divisor,
+            [_, 0] => f64::INFINITY,
+            [0, _] => f64::NEG_INFINITY,
+            _ => f64::NAN,
+        };
+        Ok(ScalarValue::Float64((self.count != 0).then_some(result)))
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
@@ -136,11 +122,6 @@ impl Accumulator for Frame {
     }
 
     fn size(&self) -> usize {
-        size_of_val(self) + self.values.capacity() * size_of::<f64>()
+        size_of_val(self)
     }
-}
-
-/// Returns false for a NaN too.
-fn is_ordinary(value: f64) -> bool {
-    value.abs() <= ORDINARY_MAX
 }

@@ -1,8 +1,8 @@
 //! Finds how far window functions read from a row.
 //!
 //! A function has a reach only if its value depends on nothing but the rows within it, bit for bit.
-//! That excludes an accumulator that keeps a trace of the rows that have left its frame, and a
-//! frame whose bounds do not ascend with the sort key, since DataFusion seeks each from the last.
+//! `frames` sees to that for aggregates. It excludes a frame whose bounds do not ascend with the
+//! sort key, since DataFusion seeks each from the last.
 
 use alluvium_views::dataflow::{Extent, Reach};
 use arrow::datatypes::{DataType, IntervalMonthDayNano, TimeUnit};
@@ -13,9 +13,6 @@ use datafusion::logical_expr::{
 };
 
 use super::function_of;
-
-/// The beginnings of the names of the aggregates that are computed anew for each frame.
-const RECOMPUTED: [&str; 7] = ["bit_and", "bit_or", "corr", "covar", "regr_", "stddev", "var"];
 
 /// The names of the time zone in which all days have the same length.
 const UTC: [&str; 2] = ["UTC", "+00:00"];
@@ -41,9 +38,9 @@ pub(super) fn whole_digits(data_type: &DataType) -> Option<i16> {
     }
 }
 
-fn of_call(call: &WindowFunction, columns: &DFSchema) -> Option<Reach> {
+pub(super) fn of_call(call: &WindowFunction, columns: &DFSchema) -> Option<Reach> {
     if let WindowFunctionDefinition::AggregateUDF(_) = call.fun {
-        return slides_exactly(call, columns)?.then(|| of_frame(call, columns)).flatten();
+        return of_frame(call, columns);
     }
     let (_value, parameters) = call.params.args.split_first()?;
     if !parameters.iter().all(|parameter| parameter.as_literal().is_some()) {
@@ -51,33 +48,43 @@ fn of_call(call: &WindowFunction, columns: &DFSchema) -> Option<Reach> {
     }
     match call.fun.name() {
         "lag" | "lead" => of_shift(call),
+        "first_value" | "last_value" if passes_nulls(call) => of_fill(call, columns),
         "first_value" | "last_value" | "nth_value" => of_frame(call, columns),
         _ => None,
     }
 }
 
-/// Returns true if an aggregate can be evaluated so that its value depends on its frame alone.
-fn slides_exactly(call: &WindowFunction, columns: &DFSchema) -> Option<bool> {
-    let input = call.params.args.first()?.get_type(columns).ok()?;
-    let is_distinct = call.params.distinct;
-    Some(match call.fun.name() {
-        "count" | "min" | "max" => !input.is_nested(),
-        "sum" | "avg" if input == DataType::Float64 => !is_distinct,
-        "sum" => whole_digits(&input).is_some() && !is_distinct,
-        // A mean cannot overflow if its type holds every value.
-        "avg" => {
-            let output = Expr::WindowFunction(Box::new(call.clone())).get_type(columns).ok()?;
-            whole_digits(&input)? <= whole_digits(&output)? && !is_distinct
+/// Returns true if a call passes over any number of nulls to the nearest values. The rows of its
+/// reach are those that have a value.
+pub(super) fn passes_nulls(call: &WindowFunction) -> bool {
+    let frame = &call.params.window_frame;
+    call.params.null_treatment == Some(NullTreatment::IgnoreNulls)
+        && match call.fun.name() {
+            "lag" | "lead" => true,
+            "first_value" => frame.end_bound.is_unbounded(),
+            "last_value" => frame.start_bound.is_unbounded(),
+            _ => false,
         }
-        name => RECOMPUTED.iter().any(|family| name.starts_with(family)) && !is_distinct,
-    })
+}
+
+/// Returns the reach of a call that fills gaps: up to the finite end of its frame, and one more.
+fn of_fill(call: &WindowFunction, columns: &DFSchema) -> Option<Reach> {
+    let frame = &call.params.window_frame;
+    let looks_back = call.fun.name() == "last_value";
+    let bound = if looks_back { &frame.end_bound } else { &frame.start_bound };
+
+    // An extent cannot say "one row beyond a distance".
+    if frame.units != WindowFrameUnits::Rows && *bound != WindowFrameBound::CurrentRow {
+        return None;
+    }
+    let mut reach = of_bound(call, bound, columns)?;
+    let open = if looks_back { &mut reach.before } else { &mut reach.after };
+    open.rows += 1;
+    Some(reach)
 }
 
 /// Returns the reach of `lag` or `lead`, which ignore their frame.
 fn of_shift(call: &WindowFunction) -> Option<Reach> {
-    if call.params.null_treatment == Some(NullTreatment::IgnoreNulls) {
-        return None;
-    }
     let offset = match call.params.args.get(1) {
         Some(offset) => integer_of(offset.as_literal()?)?,
         None => 1,
@@ -95,26 +102,28 @@ fn of_shift(call: &WindowFunction) -> Option<Reach> {
 /// Returns the reach that includes a row and its frame.
 fn of_frame(call: &WindowFunction, columns: &DFSchema) -> Option<Reach> {
     let frame = &call.params.window_frame;
-    let mut reach = Reach::default();
-    for bound in [&frame.start_bound, &frame.end_bound] {
-        let current = extent_of(call, None, columns)?;
-        let mut bounded = Reach { before: current, after: current };
-        match bound {
-            WindowFrameBound::Preceding(offset) => {
-                bounded.before = extent_of(call, Some(offset), columns)?;
-            }
-            WindowFrameBound::CurrentRow => {}
-            WindowFrameBound::Following(offset) => {
-                bounded.after = extent_of(call, Some(offset), columns)?;
-                // Such a bound can stay where an earlier row has moved it; see `of_interval`.
-                if matches!(offset, ScalarValue::IntervalMonthDayNano(Some(it)) if it.months != 0) {
-                    bounded.before = bounded.after;
-                }
+    let start = of_bound(call, &frame.start_bound, columns)?;
+    Some(start.widest(of_bound(call, &frame.end_bound, columns)?))
+}
+
+/// Returns the reach that includes a row and one end of its frame.
+fn of_bound(call: &WindowFunction, bound: &WindowFrameBound, columns: &DFSchema) -> Option<Reach> {
+    let current = extent_of(call, None, columns)?;
+    let mut bounded = Reach { before: current, after: current };
+    match bound {
+        WindowFrameBound::Preceding(offset) => {
+            bounded.before = extent_of(call, Some(offset), columns)?;
+        }
+        WindowFrameBound::CurrentRow => {}
+        WindowFrameBound::Following(offset) => {
+            bounded.after = extent_of(call, Some(offset), columns)?;
+            // Such a bound can stay where an earlier row has moved it; see `of_interval`.
+            if matches!(offset, ScalarValue::IntervalMonthDayNano(Some(it)) if it.months != 0) {
+                bounded.before = bounded.after;
             }
         }
-        reach = reach.widest(bounded);
     }
-    Some(reach)
+    Some(bounded)
 }
 
 /// Returns the extent up to a bound with this offset, or up to `CURRENT ROW`. The offset of
@@ -136,29 +145,35 @@ fn extent_of(
                 (Some(offset), [key]) => distance_of(offset, key)?,
                 _ => return None,
             };
-            Some(Extent { distance: Some(distance), ..Extent::default() })
+            let is_float = keys[0].is_floating();
+            Some(Extent { distance: Some(distance), is_float, ..Extent::default() })
         }
         WindowFrameUnits::Groups => {
             range_keys(call, columns).filter(|keys| !keys.is_empty())?;
             let groups = offset.map_or(Some(0), integer_of)?.try_into().ok()?;
-            Some(Extent { rows: 0, groups, distance: Some(0) })
+            Some(Extent { groups, distance: Some(0), ..Extent::default() })
         }
     }
 }
 
 /// Returns the types of the sort keys, if the rows that are peers in a frame are stored as peers.
+/// For floats, that holds once they are canonical.
 pub(super) fn range_keys(call: &WindowFunction, columns: &DFSchema) -> Option<Vec<DataType>> {
     let keys = call.params.order_by.iter().map(|key| {
         let key_type = key.expr.get_type(columns).ok()?;
         let is_constant = key.expr.as_literal().is_some();
-        (!is_constant && !key_type.is_floating() && !key_type.is_nested()).then_some(key_type)
+        (!is_constant && !key_type.is_nested()).then_some(key_type)
     });
     keys.collect()
 }
 
-/// Returns the most by which an offset moves a key, in the unit of the key's integer.
+/// Returns the most by which an offset moves a key, as an [`Extent::distance`].
 fn distance_of(offset: &ScalarValue, key: &DataType) -> Option<u128> {
+    let bits =
+        |float: f64| (0.0..f64::INFINITY).contains(&float).then(|| float.abs().to_bits().into());
     match (offset, key) {
+        (ScalarValue::Float32(Some(float)), DataType::Float32) => bits(f64::from(*float)),
+        (ScalarValue::Float64(Some(float)), DataType::Float64) => bits(*float),
         (ScalarValue::IntervalMonthDayNano(Some(interval)), _) => of_interval(interval, key),
         (ScalarValue::Decimal128(Some(value), _, places), DataType::Decimal128(_, key_places))
             if places == key_places =>

@@ -66,11 +66,12 @@ impl Builder<'_> {
 
 /// Returns true if a call aggregates all rows up to the current one, and has a small state from
 /// which it can go on exactly.
-fn is_running(call: &WindowFunction, columns: &DFSchema) -> bool {
+pub(super) fn is_running(call: &WindowFunction, columns: &DFSchema) -> bool {
     let frame = &call.params.window_frame;
     let has_known_peers = match frame.units {
         WindowFrameUnits::Rows => true,
-        WindowFrameUnits::Range => range_keys(call, columns).is_some_and(|keys| !keys.is_empty()),
+        WindowFrameUnits::Range => range_keys(call, columns)
+            .is_some_and(|keys| !keys.is_empty() && !keys.iter().any(DataType::is_floating)),
         WindowFrameUnits::Groups => false,
     };
     let [value] = call.params.args.as_slice() else { return false };

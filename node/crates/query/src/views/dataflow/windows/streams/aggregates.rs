@@ -6,16 +6,19 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use alluvium_views::dataflow::{ColumnReader, PartitionRows, StreamError};
-use arrow::array::{Array, ArrayRef, AsArray, Float64Array};
-use arrow::compute::{concat, filter, sum};
+use alluvium_functions::numbers::reproducible::Reproducible;
+use alluvium_views::dataflow::{PartitionRows, StreamError};
+use alluvium_views::fold::EvaluateError;
+use arrow::array::{ArrayRef, AsArray, Float64Array};
+use arrow::compute::{concat, sum};
 use arrow::datatypes::{DataType, Float64Type};
-use datafusion::common::cast::as_boolean_array;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::Accumulator;
 use datafusion::physical_expr::window::{PlainAggregateWindowExpr, SlidingAggregateWindowExpr};
 
 use super::bounds::FrameBounds;
+use super::frame_rows::{FrameRows, Movement};
+use super::frame_size::FrameSize;
 use super::{OverPartition, RowFunction, failed};
 
 /// The number of partial sums in which Arrow adds doubles among which are nulls. Without nulls, it
@@ -28,23 +31,20 @@ const LANES: usize = if cfg!(target_feature = "avx512f") {
     2
 };
 
-/// The size of the state is checked whenever the rows have grown by this part.
-const CHECK_SHARE: u64 = 8;
-
 pub(super) struct Aggregate {
     accumulator: Box<dyn Accumulator>,
     delivery: Delivery,
     bounds: FrameBounds,
-    entering: ColumnReader,
-    leaving: ColumnReader,
-    has_filter: bool,
+    /// The rows that the accumulator has.
+    held: FrameRows,
+    size: Option<FrameSize>,
+    /// True if rows that enter and leave between two frames make no difference to it.
+    skips_gaps: bool,
     /// The last frame, and its value.
     frame: Range<u64>,
-    value: ScalarValue,
+    value: Result<ScalarValue, EvaluateError>,
     /// The value of a frame without rows.
     empty: ScalarValue,
-    /// The position from which the size of the state is checked again.
-    next_check: u64,
 }
 
 /// How the accumulator gets rows of several pages.
@@ -58,12 +58,6 @@ enum Delivery {
     Total,
 }
 
-#[derive(Clone, Copy)]
-enum Movement {
-    Entering,
-    Leaving,
-}
-
 /// Adds doubles in the order in which Arrow adds those of one array.
 #[derive(Default)]
 struct LaneSum {
@@ -75,7 +69,7 @@ struct LaneSum {
 
 impl Aggregate {
     pub fn new(function: &OverPartition, state: Option<&[ArrayRef]>) -> Result<Aggregate> {
-        let window = function.function.as_any();
+        let window = function.without_distinct.as_ref().unwrap_or(&function.function).as_any();
         let plain = window.downcast_ref().map(PlainAggregateWindowExpr::get_aggregate_expr);
         let sliding = window.downcast_ref().map(SlidingAggregateWindowExpr::get_aggregate_expr);
         let (aggregate, mut accumulator) = match (plain, sliding) {
@@ -89,8 +83,9 @@ impl Aggregate {
         let is_total = matches!(aggregate.fun().name(), "count" | "sum" | "avg");
         let is_rounded = *field.data_type() == DataType::Float64;
         let delivery = match sliding {
-            Some(_) if is_rounded || !is_total => Delivery::Whole,
-            None if is_total && is_rounded && !aggregate.is_distinct() => Delivery::Total,
+            _ if aggregate.is_distinct() => Delivery::Pages,
+            Some(_) if function.keeps_values => Delivery::Whole,
+            None if is_total && is_rounded => Delivery::Total,
             Some(_) | None => Delivery::Pages,
         };
         let empty = aggregate.default_value(field.data_type())?;
@@ -98,35 +93,29 @@ impl Aggregate {
             accumulator,
             delivery,
             bounds: FrameBounds::new(function),
-            entering: function.read_arguments(),
-            leaving: function.read_arguments(),
-            has_filter: function.filter.is_some(),
+            held: FrameRows::new(function, function.without_distinct.is_some()),
+            size: function.has_limit.then(|| FrameSize::new(function)),
+            skips_gaps: aggregate.fun().inner().is::<Reproducible>(),
             frame: 0..0,
-            value: empty.clone(),
+            value: Ok(empty.clone()),
             empty,
-            next_check: 0,
         })
     }
 
-    /// Passes the rows at some positions to the accumulator.
+    /// Moves one end of the frame to a position, and passes those rows to the accumulator.
     fn deliver(
         &mut self,
         rows: &mut PartitionRows<'_>,
         movement: Movement,
-        mut positions: Range<u64>,
+        target: u64,
     ) -> Result<(), StreamError> {
         let mut pages = Vec::new();
-        let mut bytes = 0;
         let mut total = LaneSum::default();
         let mut is_first = true;
-        while let Some(columns) = self.read(rows, movement, &mut positions)? {
-            let is_only = std::mem::take(&mut is_first) && positions.is_empty();
+        while let Some(columns) = self.held.next(rows, movement, target)? {
+            let is_only = std::mem::take(&mut is_first) && self.held.position(movement) == target;
             match (self.delivery, columns[0].as_primitive_opt::<Float64Type>()) {
-                (Delivery::Whole, _) if !is_only => {
-                    bytes += columns.iter().map(|it| it.get_buffer_memory_size()).sum::<usize>();
-                    rows.check_state(bytes)?;
-                    pages.push(columns);
-                }
+                (Delivery::Whole, _) if !is_only => pages.push(columns),
                 (Delivery::Total, Some(values)) if !is_only => {
                     // The total stands for the first value, and a zero for each further one.
                     let known = total.values.max(1);
@@ -134,10 +123,6 @@ impl Aggregate {
                     self.pass(movement, &doubles(vec![0.0; total.values.saturating_sub(known)]))?;
                 }
                 _ => self.pass(movement, &columns)?,
-            }
-            if self.next_check <= positions.start {
-                self.next_check = positions.start + positions.start / CHECK_SHARE + 1;
-                rows.check_state(self.accumulator.size())?;
             }
         }
 
@@ -152,29 +137,16 @@ impl Aggregate {
         Ok(())
     }
 
-    /// Takes leading positions, and returns the arguments of those that pass the filter.
-    fn read(
+    /// Lets all rows leave, and goes on at a frame without rows.
+    fn skip_to(
         &mut self,
         rows: &mut PartitionRows<'_>,
-        movement: Movement,
-        positions: &mut Range<u64>,
-    ) -> Result<Option<Vec<ArrayRef>>, StreamError> {
-        let reader = match movement {
-            _ if positions.is_empty() => return Ok(None),
-            Movement::Entering => &mut self.entering,
-            Movement::Leaving => &mut self.leaving,
-        };
-        let Some((columns, first)) = reader.at(rows, positions.start)? else { return Ok(None) };
-        let count = (columns[0].len() - first).min((positions.end - positions.start) as usize);
-        positions.start += count as u64;
-        let mut columns = Vec::from_iter(columns.iter().map(|column| column.slice(first, count)));
-        if let Some(mask) = columns.pop_if(|_| self.has_filter) {
-            for column in &mut columns {
-                *column =
-                    filter(column, as_boolean_array(&mask).map_err(failed)?).map_err(failed)?;
-            }
-        }
-        Ok(Some(columns))
+        empty: Range<u64>,
+    ) -> Result<(), StreamError> {
+        self.deliver(rows, Movement::Leaving, self.frame.end)?;
+        self.held.skip_to(empty.clone());
+        self.frame = empty;
+        Ok(())
     }
 
     fn pass(&mut self, movement: Movement, columns: &[ArrayRef]) -> Result<(), StreamError> {
@@ -193,17 +165,22 @@ impl RowFunction for Aggregate {
         row: u64,
     ) -> Result<ScalarValue, StreamError> {
         let frame = self.bounds.of(rows, row)?;
-        let last = std::mem::replace(&mut self.frame, frame.clone());
         if frame.is_empty() {
-            self.deliver(rows, Movement::Leaving, last)?;
+            self.skip_to(rows, frame)?;
             return Ok(self.empty.clone());
         }
-        if frame != last {
-            self.deliver(rows, Movement::Entering, last.end..frame.end)?;
-            self.deliver(rows, Movement::Leaving, last.start..frame.start)?;
-            self.value = self.accumulator.evaluate().map_err(failed)?;
+        if frame != self.frame {
+            // The accumulator stays behind for as long as the frames are too large.
+            self.size.iter_mut().try_for_each(|size| size.check(rows, &frame))?;
+            if self.skips_gaps && self.frame.end < frame.start {
+                self.skip_to(rows, frame.start..frame.start)?;
+            }
+            self.deliver(rows, Movement::Entering, frame.end)?;
+            self.deliver(rows, Movement::Leaving, frame.start)?;
+            self.frame = frame;
+            self.value = self.accumulator.evaluate().map_err(failed);
         }
-        Ok(self.value.clone())
+        Ok(self.value.clone()?)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

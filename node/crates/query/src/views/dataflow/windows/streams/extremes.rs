@@ -76,7 +76,8 @@ impl Queue {
             if columns.any(|filter| filter != ScalarValue::from(true)) {
                 continue;
             }
-            let beats = |known: &ScalarValue| known.partial_cmp(&value) == Some(self.wanted);
+            let beats =
+                |known: &ScalarValue| known.partial_cmp(&value).is_none_or(|it| it == self.wanted);
             while self.runs.back().is_some_and(|(_, known)| !beats(known)) {
                 self.runs.pop_back();
             }

@@ -6,7 +6,10 @@
 
 mod aggregates;
 mod bounds;
+mod distinct;
 mod extremes;
+mod frame_rows;
+mod frame_size;
 mod picks;
 mod ranks;
 mod sessions;
@@ -135,10 +138,11 @@ impl ValueStream for RowByRow {
                 Err(error) => return Err(error),
             }
         }
-        match &self.failure {
-            Some(error) if values.is_empty() => Err(error.clone().into()),
-            Some(_) | None => Ok(ScalarValue::iter_to_array(values).map_err(failed)?),
+        if let Some(error) = self.failure.take_if(|_| values.is_empty()) {
+            self.row += 1;
+            return Err(error.into());
         }
+        Ok(ScalarValue::iter_to_array(values).map_err(failed)?)
     }
 
     fn state(&mut self) -> Result<Vec<ArrayRef>, EvaluateError> {
