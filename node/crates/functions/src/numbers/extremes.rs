@@ -1,7 +1,7 @@
 //! `min` and `max` of floats in groups, with NaN as the largest value.
 //!
 //! DataFusion lets the value after a NaN replace it, and starts from the largest finite value, so
-//! it misses an infinity. Everything else is left to its functions.
+//! it misses an infinity. Its functions get all other types, except those of `nested_extremes`.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use datafusion::logical_expr::{
 };
 use datafusion::physical_expr::NullState;
 
+use super::nested_extremes::{NestedExtreme, has_nested_items};
 use super::sum::filtered;
 
 /// Registers the functions of this module.
@@ -54,6 +55,9 @@ impl AggregateUDFImpl for Extreme {
     }
 
     fn accumulator(&self, args: AccumulatorArgs<'_>) -> Result<Box<dyn Accumulator>> {
+        if has_nested_items(args.return_type()) {
+            return NestedExtreme::boxed(args.return_type(), self.wanted, false);
+        }
         self.plain.accumulator(args)
     }
 
@@ -61,11 +65,14 @@ impl AggregateUDFImpl for Extreme {
         &self,
         args: AccumulatorArgs<'_>,
     ) -> Result<Box<dyn Accumulator>> {
+        if has_nested_items(args.return_type()) {
+            return NestedExtreme::boxed(args.return_type(), self.wanted, true);
+        }
         self.plain.create_sliding_accumulator(args)
     }
 
     fn groups_accumulator_supported(&self, args: AccumulatorArgs<'_>) -> bool {
-        self.plain.groups_accumulator_supported(args)
+        !has_nested_items(args.return_type()) && self.plain.groups_accumulator_supported(args)
     }
 
     fn create_groups_accumulator(

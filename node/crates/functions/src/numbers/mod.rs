@@ -7,6 +7,7 @@ pub mod domain;
 pub mod extremes;
 mod kernels;
 pub mod nearest_integer;
+pub mod nested_extremes;
 pub mod ranks;
 pub mod reproducible;
 pub mod sign;

@@ -259,3 +259,16 @@ async fn a_statistic_does_not_depend_on_the_frames_before_it() {
     world.script(&script).await;
     assert_eq!(sorted_rows(&world, "TABLE v").await, sorted_rows(&world, "TABLE anew").await);
 }
+
+#[tokio::test]
+async fn nested_arrays_have_extremes() {
+    let world = World::new();
+    let script = "CREATE STREAM s (t BIGINT, x BIGINT);
+        INSERT INTO s VALUES (1, 2), (2, 5), (3, 5), (4, 1), (5, 3);
+        CREATE VIEW p AS SELECT t, ARRAY[ARRAY[x]] AS a FROM s;
+        CREATE MATERIALIZED VIEW v AS SELECT t, (min(a) OVER (ORDER BY t))[1][1] AS low,
+          (max(a) OVER (ORDER BY t ROWS 1 PRECEDING))[1][1] AS high FROM p";
+    world.script(script).await;
+    assert_eq!(world.rows("TABLE v").await, "1,2,2\n2,2,5\n3,2,5\n4,1,5\n5,1,3\n");
+    assert_eq!(world.rows("SELECT (min(a))[1][1], (max(a))[1][1] FROM p").await, "1,5\n");
+}

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use alluvium_functions::numbers::nested_extremes::has_nested_items;
 use alluvium_functions::numbers::reproducible::Reproducible;
 use alluvium_functions::numbers::sliding::is_recomputed;
 use arrow::datatypes::DataType;
@@ -54,17 +55,21 @@ pub(super) fn is_exact_total(call: &WindowFunction, columns: &DFSchema) -> bool 
 pub(super) fn keeps_values(call: &WindowFunction, columns: &DFSchema) -> bool {
     let WindowFunctionDefinition::AggregateUDF(function) = &call.fun else { return false };
     let name = function.name();
-    let is_small =
-        matches!(name, "min" | "max") || MovingSum::is_named(name) || is_exact_total(call, columns);
     let slides = !call.params.window_frame.start_bound.is_unbounded();
+    if matches!(name, "min" | "max") {
+        return slides && is_nested_extreme(call, columns);
+    }
+    let is_small = MovingSum::is_named(name) || is_exact_total(call, columns);
     !is_small && (slides || call.params.distinct || COLLECTED.contains(&name))
 }
 
 /// Returns true if cluster version 10 can give other rows for a whole partition. It takes distinct
-/// values in the order of a hash table, and can hold more text than the limit of a frame.
+/// values in the order of a hash table, can hold more text than the limit of a frame, and cannot
+/// compare nested arrays.
 pub(super) fn is_revised(call: &WindowFunction, columns: &DFSchema) -> bool {
     let has_numbers = input_of(call, columns).is_some_and(|input| input.is_primitive());
-    keeps_values(call, columns) && (call.params.distinct || !has_numbers || runs_backwards(call))
+    let may_differ = call.params.distinct || !has_numbers || runs_backwards(call);
+    (keeps_values(call, columns) && may_differ) || is_nested_extreme(call, columns)
 }
 
 /// Returns true for a statistic that a query computes from the end of the partition. Cluster
@@ -74,6 +79,11 @@ pub(super) fn runs_backwards(call: &WindowFunction) -> bool {
     is_recomputed(call.fun.name())
         && !frame.start_bound.is_unbounded()
         && frame.end_bound.is_unbounded()
+}
+
+fn is_nested_extreme(call: &WindowFunction, columns: &DFSchema) -> bool {
+    matches!(call.fun.name(), "min" | "max")
+        && input_of(call, columns).is_some_and(|input| has_nested_items(&input))
 }
 
 fn input_of(call: &WindowFunction, columns: &DFSchema) -> Option<DataType> {

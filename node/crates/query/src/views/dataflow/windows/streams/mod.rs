@@ -68,7 +68,7 @@ impl OverPartition {
         let name = self.call.fun.name();
         let WindowFunctionDefinition::WindowUDF(function) = &self.call.fun else {
             let slides = !self.function.get_window_frame().is_ever_expanding();
-            if slides && matches!(name, "min" | "max") {
+            if slides && !self.keeps_values && matches!(name, "min" | "max") {
                 return Ok(Box::new(Extreme::new(self)?));
             }
             return Ok(Box::new(Aggregate::new(self, state)?));
