@@ -33,7 +33,9 @@ pub(super) fn rewrite(mut expr: Expr, schema: &DFSchema) -> Result<Transformed<E
         Expr::WindowFunction(call) => {
             let params = &mut call.params;
             let order = params.order_by.iter_mut().map(|sort| &mut sort.expr);
-            merge_zeros(params.partition_by.iter_mut().chain(order), schema)
+            let counts_distinct = params.distinct && call.fun.name() == "count";
+            let counted = params.args.iter_mut().filter(|_| counts_distinct);
+            merge_zeros(params.partition_by.iter_mut().chain(order).chain(counted), schema)
         }
         Expr::AggregateFunction(call) if call.params.distinct && call.func.name() == "count" => {
             merge_zeros(call.params.args.iter_mut(), schema)

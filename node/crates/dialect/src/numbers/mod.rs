@@ -16,7 +16,7 @@ mod rounding;
 mod traversal;
 
 use alluvium_functions::numbers::{
-    arithmetic, cast, domain, extremes, ranks, sign, sliding, sum, unordered,
+    arithmetic, cast, domain, extremes, ranks, shifts, sign, sliding, sum, unordered,
 };
 use datafusion::common::Result;
 use datafusion::execution::SessionState;
@@ -41,6 +41,7 @@ fn register(state: &mut SessionState) -> Result<()> {
     extremes::register(state)?;
     functions::register(state)?;
     ranks::register(state)?;
+    shifts::register(state)?;
     sign::register(state)?;
     unordered::register(state)?;
     sum::register(state)

@@ -10,6 +10,7 @@ pub mod nearest_integer;
 pub mod nested_extremes;
 pub mod ranks;
 pub mod reproducible;
+pub mod shifts;
 pub mod sign;
 pub mod sliding;
 pub mod sum;

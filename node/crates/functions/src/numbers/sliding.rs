@@ -31,7 +31,7 @@ pub fn rewrite(mut expr: Expr) -> Transformed<Expr> {
     let is_bounded = !call.params.window_frame.start_bound.is_unbounded();
     if let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun
         && (is_bounded || matches!(function.name(), "bit_and" | "bit_or"))
-        && is_recomputed(function.name())
+        && (is_recomputed(function.name()) || function.name() == "string_agg")
     {
         *function = recomputed(function);
         return Transformed::yes(expr);
@@ -39,7 +39,7 @@ pub fn rewrite(mut expr: Expr) -> Transformed<Expr> {
     Transformed::no(expr)
 }
 
-/// Returns true for the name of an aggregate that [`rewrite`] replaces.
+/// Returns true for the name of a statistical or bitwise aggregate that [`rewrite`] replaces.
 #[must_use]
 pub fn is_recomputed(name: &str) -> bool {
     FAMILIES.iter().any(|family| name.starts_with(family))
@@ -79,7 +79,9 @@ impl AggregateUDFImpl for Recomputed {
         &self,
         args: AccumulatorArgs<'_>,
     ) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Frame { uses_suffixes: true, ..Frame::new(Call::new(&self.0, &args)) }))
+        // The pass from the end would reverse the result of `string_agg`.
+        let uses_suffixes = is_recomputed(self.name());
+        Ok(Box::new(Frame { uses_suffixes, ..Frame::new(Call::new(&self.0, &args)) }))
     }
 }
 

@@ -272,3 +272,19 @@ async fn nested_arrays_have_extremes() {
     assert_eq!(world.rows("TABLE v").await, "1,2,2\n2,2,5\n3,2,5\n4,1,5\n5,1,3\n");
     assert_eq!(world.rows("SELECT (min(a))[1][1], (max(a))[1][1] FROM p").await, "1,5\n");
 }
+
+#[tokio::test]
+async fn queries_skip_nulls_merge_zeros_and_join_the_texts_of_a_frame() {
+    let world = World::new();
+    let rows = "(VALUES (1, 1), (2, 2), (3, 3), (4, 4), (5, NULL), (6, 6)) AS r (t, x)";
+    for (call, expected) in [
+        ("lead(x, 2, 0) IGNORE NULLS OVER (ORDER BY t)", "3 4 6 0"),
+        ("lag(x, -2, 0) IGNORE NULLS OVER (ORDER BY t)", "3 4 6 0"),
+        ("lead(x) IGNORE NULLS OVER (ORDER BY t)", "2 3 4 6"),
+        ("count(DISTINCT (t - 3) * 0::float8) OVER (ORDER BY t)", "1 1 1 1"),
+        ("string_agg(x::text, '+') OVER (ORDER BY t ROWS 1 PRECEDING)", "1 1+2 2+3 3+4"),
+    ] {
+        let found = world.rows(&format!("SELECT {call} FROM {rows} ORDER BY t LIMIT 4")).await;
+        assert_eq!(found.trim_end().replace('\n', " "), expected, "{call}");
+    }
+}
