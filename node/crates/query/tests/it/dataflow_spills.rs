@@ -223,7 +223,7 @@ async fn a_frame_beyond_the_limit_is_quarantined_whatever_the_memory() {
         let size = "SELECT t, cardinality(array_agg(repeat('x', n)) OVER w) FROM r WINDOW w AS";
         let script = format!(
             "CREATE TABLE r (t INT PRIMARY KEY, n INT);
-            INSERT INTO r VALUES (1, 1), (2, 12e6), (3, 12e6), (4, 12e6), (5, 1);
+            INSERT INTO r VALUES (1, 1), (2, 3e6), (3, 3e6), (4, 3e6), (5, 1);
             CREATE MATERIALIZED VIEW moving AS {size} (ORDER BY t ROWS 2 PRECEDING);
             CREATE MATERIALIZED VIEW whole AS {size} (PARTITION BY t = 1 ORDER BY t)"
         );

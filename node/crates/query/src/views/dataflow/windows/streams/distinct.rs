@@ -3,8 +3,10 @@
 //! While the values of the frame fit, all are counted. After that, the counts are a cache of the
 //! values that are about to enter or leave. A miss fills it anew in one pass over the frame.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
+use alluvium_base::crypto::sha256;
 use alluvium_views::dataflow::{PartitionRows, StreamError};
 use arrow::array::BooleanArray;
 use arrow::row::Rows;
@@ -13,6 +15,9 @@ use super::frame_rows::{Cursor, Movement};
 
 /// The memory of a distinct value, besides its bytes.
 pub(super) const ENTRY_BYTES: usize = 64;
+
+/// A longer value is known by its hash, so that a few large ones cannot fill the cache.
+const KEY_BYTES_MAX: usize = 128;
 
 #[derive(Default)]
 pub(super) struct Occurrences {
@@ -33,7 +38,9 @@ impl Occurrences {
         values: &Rows,
     ) -> Result<BooleanArray, StreamError> {
         self.is_partial |= rows.cache_bytes() < self.bytes;
-        if self.is_partial && values.iter().any(|value| !self.counts.contains_key(value.data())) {
+        if self.is_partial
+            && values.iter().any(|value| !self.counts.contains_key(&*key_of(value.data())))
+        {
             self.refill(rows, ends, values)?;
         }
         let changes = values.iter().map(|value| {
@@ -49,8 +56,8 @@ impl Occurrences {
     }
 
     fn count_of(&mut self, value: &[u8]) -> &mut u64 {
-        self.counts.entry(value.into()).or_insert_with(|| {
-            self.bytes += ENTRY_BYTES + value.len();
+        self.counts.entry(key_of(value).into()).or_insert_with_key(|key| {
+            self.bytes += ENTRY_BYTES + key.len();
             0
         })
     }
@@ -83,11 +90,15 @@ impl Occurrences {
         let [entering, mut frame] = ends.clone();
         while let Some(values) = frame.read(rows, entering.position)? {
             for value in &values {
-                if let Some(count) = self.counts.get_mut(value.data()) {
+                if let Some(count) = self.counts.get_mut(&*key_of(value.data())) {
                     *count += 1;
                 }
             }
         }
         Ok(())
     }
+}
+
+fn key_of(value: &[u8]) -> Cow<'_, [u8]> {
+    if value.len() <= KEY_BYTES_MAX { value.into() } else { sha256(value).to_vec().into() }
 }

@@ -15,6 +15,9 @@ use super::frame_rows::{FrameRows, Movement, encode};
 
 const FRAME_MIB_MAX: usize = 32;
 
+/// The limit where each row gets all values of its frame. It equals that of a `GROUP BY`.
+const LISTED_MIB_MAX: usize = 8;
+
 /// What a row of numbers counts towards the limit.
 const NUMBERS_BYTES: usize = 8;
 
@@ -71,11 +74,13 @@ fn bytes_of(columns: &[ArrayRef], is_distinct: bool) -> Result<usize, EvaluateEr
 }
 
 fn check(name: &str, bytes: usize) -> Result<(), EvaluateError> {
-    if bytes <= FRAME_MIB_MAX << 20 {
+    let mib_max =
+        if matches!(name, "array_agg" | "string_agg") { LISTED_MIB_MAX } else { FRAME_MIB_MAX };
+    if bytes <= mib_max << 20 {
         return Ok(());
     }
     Err(EvaluateError::new(format!(
-        "{name} keeps at most {FRAME_MIB_MAX} MiB of values for one window frame; use a smaller \
+        "{name} keeps at most {mib_max} MiB of values for one window frame; use a smaller \
          frame or partition, or an approximate aggregate"
     )))
 }
