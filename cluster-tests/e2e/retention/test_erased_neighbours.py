@@ -80,6 +80,19 @@ class Neighbours(ShapeCase):
         visits = "SELECT item, n, buyers, least FROM visits"
         self.check(visits, (1, 3, 3, None), (1, 1, 1, "fay"), (2, 4, 3, "dan"))
 
+    def test_lists_of_a_moving_frame(self) -> None:
+        self.start(
+            recent=f"""{HORIZON} AS SELECT item, customer, array_agg(customer) OVER w AS names,
+                json_agg(customer) OVER w AS listed, top_k(customer, 2) OVER w AS best
+                FROM orders WINDOW w AS (PARTITION BY item ORDER BY at ROWS 1 PRECEDING)"""
+        )
+        self.erase()
+        self.check_disk()
+        self.add(("fay", 1, 1, 24))
+        lengths = "json_array_length(listed), cardinality(best)"
+        query = f"SELECT array_to_string(names, ' '), {lengths} FROM recent WHERE item = 1"
+        self.check(query, ("bob", 1, 1), ("bob cy", 2, 2), ("cy fay", 2, 2))
+
     def test_spellings_and_composed_values_after_state(self) -> None:
         totals = "SELECT customer, count(*) OVER (PARTITION BY {}(customer) ORDER BY at) AS n"
         self.start(

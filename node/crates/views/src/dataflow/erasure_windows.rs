@@ -8,9 +8,13 @@
 //! | frees the rows of [totals](super::erasure_totals) | go into a subtotal, or are retracted |
 
 use std::iter::repeat_n;
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
 
 use super::changes::conform;
 use super::erasure_columns::{Flow, Trace, Value};
+use super::erasure_listings::{Listing, ListingKind};
 use super::erasure_mentions::{Origin, Share};
 use super::erasure_plan::{Action, ErasureEffect, Guard, Port, Task};
 use super::erasure_sites::{HAS_FREED, Traced};
@@ -167,6 +171,20 @@ impl Tracer<'_> {
         values.map(|value| value.unwrap_or(Value::Other)).collect()
     }
 
+    /// Returns the index of the listing of a function whose result has the key among others.
+    fn function_listing(&mut self, window: &Window, index: usize, rows: &Trace) -> Option<usize> {
+        let (argument, has_counts) = window.functions.general().get(index)?.listed_argument()?;
+        let schema = &window.rows.schema;
+        let no_rows = RecordBatch::new_empty(Arc::clone(schema));
+        let key_type = argument.evaluate(&no_rows).ok()?.data_type().clone();
+        let rows = Trace { flow: Flow::Stored, ..rows.clone() };
+        let value =
+            rows.value_of(argument, schema, is_measurement(&key_type), &mut self.plan.forms);
+        let Value::Key { form, .. } = value else { return None };
+        let kind = if has_counts { ListingKind::Counters } else { ListingKind::Items };
+        Some(Listing { kind, form, key_type }.index_in(&mut self.plan.listings))
+    }
+
     /// Like [`Tracer::function_values`], for functions that read the rows of other keys.
     fn function_mentions(&mut self, id: NodeId, window: &Window, rows: &Trace) -> Vec<Value> {
         let partition = rows.of(window.partition.keys.iter().map(|key| key.0));
@@ -174,7 +192,11 @@ impl Tracer<'_> {
         let nulls = conform(schema, null_columns(schema, 1), 1).ok();
         let mut values = self.function_values(window, rows);
         for (index, (value, function)) in values.iter_mut().zip(expressions(window)).enumerate() {
-            *value = value.as_result_of(Origin::of_function(id, index, *value, &partition));
+            let origin = Origin::of_function(id, index, *value, &partition);
+            *value = match self.function_listing(window, index, rows) {
+                Some(listing) => Value::Shared(origin, Share::Listed(listing)),
+                None => value.as_result_of(origin),
+            };
             if let Value::Shared(_, Share::Key { part, form, .. }) = *value {
                 let default = function.zip(nulls.as_ref()).and_then(|it| it.0.evaluate(it.1).ok());
                 self.plan.defaults.extend(default.map(|default| (part, form, default)));

@@ -131,6 +131,15 @@ pub(super) struct Version {
 }
 
 impl Functions {
+    /// Returns the functions, unless they are all ranks or all running totals.
+    pub(super) fn general(&self) -> &[Arc<dyn WindowFunction>] {
+        match self {
+            Functions::Others(functions) => functions,
+            Functions::Frames(frames) => &frames.functions,
+            Functions::Ranks(_) | Functions::Running(_) => &[],
+        }
+    }
+
     /// Returns the number of functions, each of which adds a column.
     #[must_use]
     pub fn count(&self) -> usize {

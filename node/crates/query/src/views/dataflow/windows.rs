@@ -92,6 +92,12 @@ impl dataflow::WindowFunction for OverPartition {
         self.stream_from(None)
     }
 
+    fn listed_argument(&self) -> Option<(&dyn Evaluate, bool)> {
+        let name = self.call.fun.name();
+        let listed = self.arguments.first().filter(|_| matches!(name, "array_agg" | "top_k"))?;
+        Some((listed, name == "top_k"))
+    }
+
     fn is_revised(&self) -> bool {
         self.is_revised
     }

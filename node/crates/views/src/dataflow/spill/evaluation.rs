@@ -32,6 +32,9 @@ pub trait WindowFunction: Evaluate {
     /// Returns true if the value of each row can be as large as all the rows that it reads.
     fn has_large_values(&self) -> bool;
 
+    /// Returns the argument whose values the result lists, and true if it gives each a count.
+    fn listed_argument(&self) -> Option<(&dyn Evaluate, bool)>;
+
     /// Returns true if cluster version 10 can compute other bits on the same rows.
     fn is_revised(&self) -> bool;
 }
