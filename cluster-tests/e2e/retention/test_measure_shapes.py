@@ -220,3 +220,31 @@ class MeasureShapes(MeasureCase):
         for index, node in enumerate(nodes):
             with killed(node):
                 check(index - 1)
+
+    def test_views_without_groups_gain_columns_and_window_functions(self) -> None:
+        plain = "AS SELECT at, cents {0} FROM orders"
+        lagged = "AS SELECT at, cents, lag(tax) OVER (ORDER BY at) AS earlier {0} FROM orders"
+        views = {
+            "plain": plain,
+            "joined": f"{plain} JOIN shops USING (shop) ORDER BY cents DESC",
+            "priced": f"""{plain} o JOIN shops FOR SYSTEM_TIME AS OF o._appended_at s
+                ON o.shop = s.shop""",
+            "lagged": lagged,
+            "bounded": f"WITH ({FINAL}) {lagged}",
+            "sharded": f"WITH (shards = 2, replicas = 1) {lagged}",
+        }
+        [node] = self.start(1, **gaining(views))
+        added = [", cents + 1 AS more", ", sum(cents) OVER (ORDER BY at) AS total"]
+        self.replace(node, **gaining(views, *added))
+        self.order(node, 1, 100, 95)
+        self.replace(node, **gaining(views, *added, ", lead(cents) OVER (ORDER BY at) AS later"))
+        with killed(node):
+            pass
+        rows = [(901, 900, 800), (801, 1700, 100), (101, 1800, 700), (701, 2500, None)]
+        for view in views:
+            self.assert_rows(node, f"SELECT more, total, later FROM {view}", *rows)
+        self.assert_rows(node, "SELECT earlier FROM bounded", (None,), (90,), (80,), (10,))
+
+        unselected = plain.format("".join(added) + ", lead(cents) OVER (ORDER BY at) AS later, tax")
+        refusal = node.error(f"CREATE OR REPLACE MATERIALIZED VIEW plain {unselected}")
+        self.assertIn("can use only the selected ones", refusal)

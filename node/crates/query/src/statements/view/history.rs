@@ -223,8 +223,9 @@ impl Deleted<'_> {
             "{}, and a new generation would omit them. A replacement can keep them only if it \
              keeps the options, FROM, WHERE, GROUP BY and every aggregate: start from the query in \
              SHOW VIEWS, which a rename may have rewritten. If a horizon frees its groups, the view \
-             must also have selected all their keys. Otherwise keep this view and create \
-             another, or add WITH (accept_history_loss = true)",
+             must also have selected all their keys. Without GROUP BY, a new column can use only \
+             the selected ones. Otherwise keep this view and create another, or add \
+             WITH (accept_history_loss = true)",
             self.cause()
         ))
     }

@@ -10,10 +10,12 @@
 //!
 //! This module pairs the aggregates of the two queries. `groups` keeps those of the predecessor,
 //! and `result` (with `selection`) its whole plan. `sessions` plans the new part for sessions.
+//! `rows` adds columns to a result without pairing any aggregate.
 
 mod equality;
 mod groups;
 mod result;
+mod rows;
 mod selection;
 mod sessions;
 

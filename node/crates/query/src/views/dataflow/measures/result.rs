@@ -160,7 +160,7 @@ impl Replacement<'_> {
 }
 
 /// Applies the conditions, columns and order of a selection to rows, if those have all its values.
-fn select(
+pub(super) fn select(
     wanted: &Selection,
     schema: &DFSchema,
     mut rows: LogicalPlan,

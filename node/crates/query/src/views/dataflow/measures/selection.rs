@@ -58,6 +58,23 @@ impl Selection {
         Ok(None)
     }
 
+    /// Describes the nodes at the top of a plan that pass on every row, and returns their input.
+    /// The columns have the calls of window functions themselves, so there is no stage.
+    pub fn of_rows(plan: &LogicalPlan) -> Result<Option<(Selection, &LogicalPlan)>, SqlError> {
+        use LogicalPlan::{Projection, Sort, SubqueryAlias, Window};
+        if !matches!(plan, Projection(_) | Sort(_) | SubqueryAlias(_) | Window(_)) {
+            let columns = Selection::default().added_columns(plan.schema().fields().len());
+            return Ok(Some((Selection { columns, ..Selection::default() }, plan)));
+        }
+        let input = plan.inputs()[0];
+        let Some((below, rows)) = Selection::of_rows(input)? else { return Ok(None) };
+        let Some(mut selection) = below.followed_by(plan, input)? else { return Ok(None) };
+        if let Some((_, Stage::Window(calls))) = selection.stages.pop() {
+            selection.columns.splice(input.schema().fields().len().., calls);
+        }
+        Ok(Some((selection, rows)))
+    }
+
     /// Returns true if subqueries that are written alike in both have the same meaning.
     pub fn has_names_of(&self, other: &Selection) -> bool {
         let is_known = |name: &Expr| other.outer_names.iter().any(|(known, _)| known == name);

@@ -92,6 +92,7 @@ impl Planner<'_> {
         let numbers = 0..replacement.pairing.extensions.len();
         let over_result = numbers.map(|number| replacement.over_result(parts.clone(), number));
         let attempts = [replacement.over_groups(parts.clone())].into_iter().chain(over_result);
+        let attempts = attempts.chain([replacement.over_rows(parts.clone())]);
         attempts.filter_map(Result::transpose).find_map(|rewritten| {
             let composed =
                 rewritten.map_err(Into::into).and_then(|it| self.compose(&replacement, it));
