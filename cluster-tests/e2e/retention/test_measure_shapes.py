@@ -248,3 +248,6 @@ class MeasureShapes(MeasureCase):
         unselected = plain.format("".join(added) + ", lead(cents) OVER (ORDER BY at) AS later, tax")
         refusal = node.error(f"CREATE OR REPLACE MATERIALIZED VIEW plain {unselected}")
         self.assertIn("can use only the selected ones", refusal)
+        failing = unselected.replace(", tax", ", 1 / (cents - 900) AS ratio")
+        refusal = node.error(f"CREATE OR REPLACE MATERIALIZED VIEW plain {failing}")
+        self.assertIn("would lose the rows that fail", refusal)

@@ -19,6 +19,7 @@ use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
 
 use super::measures::late_text;
+use super::new_columns;
 use crate::context::Context;
 use crate::host::Freshness;
 use crate::views::dataflow::read::table::RowsTable;
@@ -47,7 +48,12 @@ pub(super) async fn inherit(
     let cut = Box::pin(watermarks(context, view, plan, &pins)).await?;
     let predecessor = Predecessor { stored: &stored.bytes, plan, starts: &starts, cut: &cut };
     let planned = context.compiler.heir(definition, known, &predecessor, &streams, &views)?;
-    let Some(HeirPlan { bytes, measures, lacks_session_ends }) = planned else { return Ok(None) };
+    let Some(HeirPlan { bytes, measures, lacks_session_ends, over_rows }) = planned else {
+        return Ok(None);
+    };
+    if let Some(query) = over_rows {
+        Box::pin(new_columns::check(context, view, plan, query)).await?;
+    }
 
     // An aggregate that was added before keeps its time.
     let name = &definition.name;

@@ -33,7 +33,7 @@ use datafusion::logical_expr::{
 use datafusion::physical_plan::WindowExpr;
 use datafusion::physical_planner::create_window_expr;
 
-use self::accumulators::{is_exact_total, is_revised, keeps_values, runs_backwards};
+use self::accumulators::{in_filtered_shard, is_exact_total, is_revised, keeps_values};
 use self::frames::FramedInput;
 use super::builder::{Builder, Edge, column_of, listed, unstorable};
 use super::lower::{options_of, sorted_columns};
@@ -237,9 +237,11 @@ impl Builder<'_> {
     fn over_partitions(&self, expr: &Expr, columns: &DFSchema) -> Expr {
         let Some(call) = function_of(expr) else { return expr.clone() };
 
-        // A shard that nodes of cluster version 10 share must compute what they do.
-        let function = replacement(call, columns, self.has_shards && runs_backwards(call));
-        let function = function.filter(|_| !(self.has_shards && call.params.distinct));
+        let function = if self.has_shards {
+            in_filtered_shard(call, columns)
+        } else {
+            replacement(call, columns, false)
+        };
         function.map_or_else(|| expr.clone(), |fun| WindowFunction { fun, ..call.clone() }.into())
     }
 

@@ -20,13 +20,15 @@ impl Replacement<'_> {
     pub fn over_rows(&self, mut parts: Parts) -> Result<Option<Rewritten>, SqlError> {
         let both = Selection::of_rows(self.former_query)?.zip(Selection::of_rows(self.query)?);
         let Some(((shown, former_rows), (mut wanted, rows))) = both else { return Ok(None) };
+
+        // The rows of an outlet at the result move to the view's own, so it must have one.
         let has_outlet =
             self.options.retention.is_some() || self.options.emit_final_after.is_some();
         if !have_same_rows(former_rows, rows)
             || !wanted.has_names_of(&shown)
             || shown.columns.iter().any(|column| !wanted.columns.contains(column))
             || matches!(parts.reading, Reading::Sessions(_))
-            || (has_outlet && !self.former_plan.graph.ends_with_outlet())
+            || has_outlet != self.former_plan.graph.ends_with_outlet()
         {
             return Ok(None);
         }

@@ -43,6 +43,8 @@ pub(crate) struct HeirPlan {
     pub measures: Vec<Measure>,
     /// True if the ends of the final sessions are unknown.
     pub lacks_session_ends: bool,
+    /// The query over a scan of the former result, if it only adds columns to that.
+    pub over_rows: Option<LogicalPlan>,
 }
 
 /// The call of an aggregate function.
@@ -92,14 +94,18 @@ impl Planner<'_> {
         let numbers = 0..replacement.pairing.extensions.len();
         let over_result = numbers.map(|number| replacement.over_result(parts.clone(), number));
         let attempts = [replacement.over_groups(parts.clone())].into_iter().chain(over_result);
-        let attempts = attempts.chain([replacement.over_rows(parts.clone())]);
-        attempts.filter_map(Result::transpose).find_map(|rewritten| {
+        let heir = attempts.filter_map(Result::transpose).find_map(|rewritten| {
             let composed =
                 rewritten.map_err(Into::into).and_then(|it| self.compose(&replacement, it));
             let composed = composed.inspect_err(|error| {
                 tracing::debug!(%error, "the replacement of a view cannot inherit in this way");
             });
             composed.ok()
+        });
+        heir.or_else(|| {
+            let rewritten = replacement.over_rows(parts).ok()??;
+            let over_rows = Some(rewritten.query.clone());
+            Some(HeirPlan { over_rows, ..self.compose(&replacement, rewritten).ok()? })
         })
     }
 
@@ -132,7 +138,12 @@ impl Planner<'_> {
             parts.cut.marks = parts.cut.marks.renumbered(&origins);
         }
         let lacks_session_ends = plan.heritage.as_ref().is_some_and(|own| own.kept.is_positional);
-        Ok(HeirPlan { bytes: self.store(optimized, &plan)?, measures, lacks_session_ends })
+        Ok(HeirPlan {
+            bytes: self.store(optimized, &plan)?,
+            measures,
+            lacks_session_ends,
+            over_rows: None,
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use alluvium_functions::numbers::reproducible::Reproducible;
 use alluvium_functions::numbers::sliding::is_recomputed;
 use arrow::datatypes::DataType;
 use datafusion::common::DFSchema;
+use datafusion::functions_aggregate::min_max::{max_udaf, min_udaf};
 use datafusion::logical_expr::expr::WindowFunction;
 use datafusion::logical_expr::{AggregateUDF, ExprSchemable, WindowFunctionDefinition};
 
@@ -40,6 +41,17 @@ pub(crate) fn replacement(
         _ => return None,
     };
     Some(WindowFunctionDefinition::AggregateUDF(Arc::new(function)))
+}
+
+/// Like [`replacement`], for a shard that must compute what nodes of cluster version 10 do.
+pub(super) fn in_filtered_shard(
+    call: &WindowFunction,
+    columns: &DFSchema,
+) -> Option<WindowFunctionDefinition> {
+    if is_nested_extreme(call, columns) {
+        return Some(if call.fun.name() == "min" { min_udaf() } else { max_udaf() }.into());
+    }
+    replacement(call, columns, runs_backwards(call)).filter(|_| !call.params.distinct)
 }
 
 /// Returns true for a count, and for a sum or mean that is not rounded on the way.
@@ -74,7 +86,7 @@ pub(super) fn is_revised(call: &WindowFunction, columns: &DFSchema) -> bool {
 
 /// Returns true for a statistic that a query computes from the end of the partition. Cluster
 /// version 10 computes it from the start of each frame.
-pub(super) fn runs_backwards(call: &WindowFunction) -> bool {
+fn runs_backwards(call: &WindowFunction) -> bool {
     let frame = &call.params.window_frame;
     is_recomputed(call.fun.name())
         && !frame.start_bound.is_unbounded()
