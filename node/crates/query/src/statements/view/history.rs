@@ -224,8 +224,8 @@ impl Deleted<'_> {
              keeps the options, FROM, WHERE, GROUP BY and every aggregate: start from the query in \
              SHOW VIEWS, which a rename may have rewritten. If a horizon frees its groups, the view \
              must also have selected all their keys. Without GROUP BY, a new column can use only \
-             the selected ones. Otherwise keep this view and create another, or add \
-             WITH (accept_history_loss = true)",
+             the selected ones, and no window function if the view has a retention. Otherwise \
+             keep this view and create another, or add WITH (accept_history_loss = true)",
             self.cause()
         ))
     }

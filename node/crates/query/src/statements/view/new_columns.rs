@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use alluvium_core::view::View;
 use alluvium_dataflow::plan::DataflowPlan;
-use alluvium_sql::error::SqlError;
+use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_sql::tree::Tree;
 use datafusion::common::tree_node::Transformed;
@@ -44,6 +44,9 @@ pub(super) async fn check(
     let mut rows =
         context.execute(None, &pinned, &planning, &query.data, CommandTag::AuditView).await?;
     let refusal = |error: SqlError| {
+        if matches!(error.kind(), ErrorKind::Cancelled | ErrorKind::Unavailable) {
+            return error;
+        }
         SqlError::invalid(format!(
             "the new columns could not be computed for all rows of view \"{}\": {error}; it would \
              lose the rows that fail, so guard the expression with CASE or nullif",

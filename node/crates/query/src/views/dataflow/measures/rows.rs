@@ -24,11 +24,14 @@ impl Replacement<'_> {
         // The rows of an outlet at the result move to the view's own, so it must have one.
         let has_outlet =
             self.options.retention.is_some() || self.options.emit_final_after.is_some();
+        let graph = &self.former_plan.graph;
+        let keeps_outlet =
+            if has_outlet { graph.ends_with_outlet() } else { graph.path_from_outlet().is_none() };
         if !have_same_rows(former_rows, rows)
             || !wanted.has_names_of(&shown)
             || shown.columns.iter().any(|column| !wanted.columns.contains(column))
             || matches!(parts.reading, Reading::Sessions(_))
-            || has_outlet != self.former_plan.graph.ends_with_outlet()
+            || !keeps_outlet
         {
             return Ok(None);
         }
