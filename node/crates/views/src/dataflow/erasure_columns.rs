@@ -265,6 +265,20 @@ impl Trace {
         }))
     }
 
+    /// Returns the trace with the forms that it had `before` rows were found by the plain key, as
+    /// far as no other key shares those.
+    pub fn with_exact_forms(&self, before: &Trace, forms: &[Form]) -> Trace {
+        let is_plain = before.finder().is_some_and(|finder| finder.form == 0);
+        let is_exact = |form: usize| match &forms[form - 1] {
+            Form::Spelled(of, spelling) => *of == 0 && spelling.is_injective(),
+            Form::Embedded(embedding) => embedding.is_exact(),
+        };
+        self.with(self.columns.iter().zip(&before.columns).map(|(own, former)| match *former {
+            Value::Key { form: form @ 1.., .. } if is_plain && is_exact(form) => *former,
+            _ => *own,
+        }))
+    }
+
     /// Returns what an expression has of the key, and adds any new form.
     pub fn value_of(
         &self,

@@ -72,7 +72,8 @@ impl Tracer<'_> {
             return output(&rows, &obscured);
         }
         self.plan.effects.insert(ErasureEffect::Final);
-        let functions = self.function_mentions(id, window, &rows);
+        let arguments = rows.with_exact_forms(input, &self.plan.forms);
+        let functions = self.function_mentions(id, window, &arguments);
         if self.graph.expiry.order_lag(id).is_some() {
             self.prepare_freed(id, window, &rows, &functions, first_task)?;
         }
