@@ -21,6 +21,8 @@ const REWRITE_TIME: Duration = Duration::from_secs(15);
 
 /// Returns the files of all nodes that have a text, plainly or in hexadecimal as RocksDB logs keys.
 fn holders(cluster: &Cluster, text: &str) -> Vec<String> {
+    // A compressor can take either end of the text into a match with the bytes beside it.
+    let text = &text[2..text.len() - 2];
     let hexadecimal = String::from_iter(text.bytes().map(|byte| format!("{byte:02X}")));
     let dirs = (0..cluster.len()).map(|node| cluster.node(node).data_dir());
     dirs.flat_map(|dir| [files_with(dir, text), files_with(dir, &hexadecimal)].concat()).collect()
@@ -119,7 +121,13 @@ async fn erased_values_are_in_no_file_after_their_bounds() -> Result<()> {
     cluster.wait_ready().await?;
     for text in [least, greatest, purged, key, replaced] {
         let is_table = |path: &String| path.contains("/raft/") && path.ends_with(".sst");
-        ensure!(holders(&cluster, text).iter().any(is_table), "the search does not find {text}");
+        // A compaction can replace the file during a search.
+        poll(REWRITE_TIME, async || {
+            let found = holders(&cluster, text);
+            ensure!(found.iter().any(is_table), "the search finds {text} only in {found:?}");
+            Ok(Some(()))
+        })
+        .await?;
     }
 
     let client = cluster.client(0).await?;
