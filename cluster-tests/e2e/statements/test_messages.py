@@ -169,4 +169,4 @@ class Messages(unittest.TestCase):
             node.sql(f"INSERT INTO large VALUES (1, {2**62}), (2, {2**62}), (3, 1)")
             self.assertCountEqual(node.sql("TABLE sums"), [(None,), (2**62,)])
             [(reason,)] = node.sql("SELECT reason FROM system.quarantine")
-            self.assertIn("out of range BIGINT", reason)
+        self.assertEqual(reason, "bigint out of range in sum: cast its argument to NUMERIC")
