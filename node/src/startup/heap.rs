@@ -23,10 +23,15 @@ const PURGE_DELAY: mi_option_t = 15;
 /// The time for which a node that is never idle retains unused memory, in milliseconds.
 const PURGE_DELAY_MILLIS: c_long = 300_000;
 
-/// Options that make the C allocator avoid separate mappings and never trim or unmap a heap. It
-/// would unmap heaps if the top pad were smaller than one heap, which is 64 MiB.
-const C_OPTIONS: [(c_int, c_int); 3] =
-    [(M_MMAP_THRESHOLD, 32 << 20), (M_TRIM_THRESHOLD, c_int::MAX), (M_TOP_PAD, 64 << 20)];
+/// The size from which the C allocator may give a block its own mapping.
+const MAPPING_BYTES: c_int = 32 << 20;
+
+/// The C allocator has up to this many arenas for each core, which consist of heaps of this size.
+const ARENAS_PER_CORE: u64 = 8;
+const HEAP_BYTES: c_int = 64 << 20;
+
+/// The part of the budget that all arenas together may keep free at their tops.
+const ARENA_TOPS_SHARE: u64 = 8;
 
 /// The shortest and the longest interval between samples of the resident memory.
 const SAMPLE_MILLIS: (u64, u64) = (50, 1_000);
@@ -40,16 +45,30 @@ const IDLE_CPU_TIME: Duration = Duration::from_secs(1);
 
 /// Configures the allocators. Must be called before any thread is spawned.
 #[allow(unsafe_code, reason = "the allocators' options have no safe wrapper")]
-pub(super) fn set_up() {
+pub(super) fn set_up(budget_bytes: u64, cores: usize) {
     if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
         tracing::debug!(%error, "cannot disable transparent huge pages");
     }
     // SAFETY: the arguments are plain integers, and no other thread is reading the option.
     unsafe { mi_option_set(PURGE_DELAY, PURGE_DELAY_MILLIS) };
-    for (option, value) in C_OPTIONS {
+    for (option, value) in c_options(budget_bytes, cores) {
         // SAFETY: as above. A rejected value has no effect.
         unsafe { mallopt(option, value) };
     }
+}
+
+/// Returns the options of the C allocator.
+///
+/// `malloc_trim` does not release the free memory at the top of a thread's arena. Only `free` does,
+/// so these options must keep that memory within the budget.
+fn c_options(budget_bytes: u64, cores: usize) -> [(c_int, c_int); 3] {
+    let top_bytes = budget_bytes / ARENA_TOPS_SHARE / (ARENAS_PER_CORE * cores as u64);
+    let (threshold, pad) = match c_int::try_from(top_bytes) {
+        Ok(bytes) if bytes < HEAP_BYTES => (bytes, bytes / 2),
+        // With a pad of a whole heap, none is ever unmapped.
+        Ok(_) | Err(_) => (c_int::MAX, HEAP_BYTES),
+    };
+    [(M_MMAP_THRESHOLD, MAPPING_BYTES), (M_TRIM_THRESHOLD, threshold), (M_TOP_PAD, pad)]
 }
 
 /// Returns unused memory to the kernel whenever the node is idle or its resident memory exceeds the

@@ -81,8 +81,8 @@ pub fn run(
     alluvium_base::process::raise_open_file_limit();
     let started = Stopwatch::start();
     abort_on_panic();
-    heap::set_up();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    heap::set_up(config.memory.total_bytes, cores);
     let io = runtime(Builder::new_multi_thread(), "io", IO_THREADS_MIN.max(cores / 2), 0)?;
     let storage = Storage::open(&config, cores, &io)?;
     let store = storage.store.clone();
