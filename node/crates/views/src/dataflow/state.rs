@@ -150,6 +150,13 @@ pub(super) fn after(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(after)
 }
 
+/// Returns the shortest prefix of `key` that sorts after `lower`. As a bound between two adjacent
+/// keys it spares copies of a large row.
+pub(super) fn separator<'a>(lower: &[u8], key: &'a [u8]) -> &'a [u8] {
+    let shared = lower.iter().zip(key).take_while(|(one, other)| one == other).count();
+    &key[..key.len().min(shared + 1)]
+}
+
 impl<'a> Space<'a> {
     pub fn new(stored: &'a dyn Stored, node: u16, part: u16) -> Space<'a> {
         Space::below(stored, prefix_of(node, part))

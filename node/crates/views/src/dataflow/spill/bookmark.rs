@@ -51,7 +51,7 @@ pub(super) struct Span {
     pub first: Vec<u8>,
     /// The changes before this key belong to an earlier span, whose rows can overlap with these.
     pub changed: Vec<u8>,
-    /// The first row after them, unless they reach the end of the partition.
+    /// A key that separates them from the next row, unless they reach the end of the partition.
     pub end: Option<Vec<u8>>,
 }
 

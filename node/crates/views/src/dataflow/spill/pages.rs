@@ -13,7 +13,7 @@ use super::bookmark::Span;
 use super::work::scan_changes;
 use crate::dataflow::context::{Context, StepError};
 use crate::dataflow::footprint::copy_bytes;
-use crate::dataflow::state::{Copies, Space, StorageError};
+use crate::dataflow::state::{Copies, Space, StorageError, separator};
 use crate::dataflow::window::Window;
 use crate::fold::{Evaluate, EvaluateError};
 
@@ -62,7 +62,8 @@ pub(super) struct Page {
     pub start: u64,
     pub rows: RecordBatch,
     pub keys: Vec<RowKey>,
-    /// The next row, and the number of its copies in this page and before it.
+    /// Enough of the next row to find it and its peers, and the number of its copies in this page
+    /// and before it.
     pub next: Option<(RowKey, u64)>,
 }
 
@@ -125,14 +126,14 @@ impl<'a> Source<'a> {
         let mut bytes_max = FIRST_READ_BYTES;
         while let Some(first) = next.take() {
             // Read some stored rows. A store cannot run one scan inside another.
-            let mut stored = Vec::new();
+            let mut stored: Vec<(Vec<u8>, Copies)> = Vec::new();
             let mut bytes = 0;
             self.rows.scan_from(&span.partition, &first, &mut |key, value| {
                 if span.end.as_deref().is_some_and(|end| end <= key) {
                     return ControlFlow::Break(());
                 }
                 if bytes_max.min(self.page_bytes()) <= bytes {
-                    next = Some(key.to_vec());
+                    next = stored.last().map(|(last, _)| separator(last, key).to_vec());
                     return ControlFlow::Break(());
                 }
                 bytes += copy_bytes(key);
@@ -224,24 +225,26 @@ impl PartitionRows<'_> {
 
     /// Returns the page at the position `start`, which follows `passed` copies of the row `first`.
     fn read(&mut self, start: u64, first: &[u8], mut passed: u64) -> Result<Arc<Page>, StepError> {
-        let Pages { span, version, recent } = &mut *self.pages;
+        let Pages { span, version, recent, .. } = &mut *self.pages;
         if let Some(page) = recent.iter().find(|page| page.start == start) {
             return Ok(Arc::clone(page));
         }
         self.source.context.check(0)?;
 
-        let mut keys = Vec::new();
+        let mut keys: Vec<RowKey> = Vec::new();
         let mut next = None;
         let mut bytes_left = self.source.page_bytes();
         self.source.scan(span, first, &mut |row| {
-            let key = RowKey { bytes: row.key.into(), peers: row.peers };
+            let key_of = |bytes: &[u8]| RowKey { bytes: bytes.into(), peers: row.peers };
+            let mut key = None;
             for copy in std::mem::take(&mut passed)..row.copies[*version] {
-                if bytes_left == 0 {
-                    next = Some((key, copy));
+                if let Some(last) = keys.last().filter(|_| bytes_left == 0) {
+                    let length = separator(&last.bytes, row.key).len().max(row.peers);
+                    next = Some((key.unwrap_or_else(|| key_of(&row.key[..length])), copy));
                     return ControlFlow::Break(());
                 }
                 bytes_left = bytes_left.saturating_sub(copy_bytes(row.key));
-                keys.push(key.clone());
+                keys.push(key.get_or_insert_with(|| key_of(row.key)).clone());
             }
             ControlFlow::Continue(())
         })?;

@@ -9,7 +9,7 @@ use super::{NEW, OLD};
 use crate::dataflow::context::StepError;
 use crate::dataflow::neighbourhood::sort_keys;
 use crate::dataflow::reach::Reach;
-use crate::dataflow::state::{Copies, StorageError, after};
+use crate::dataflow::state::{Copies, StorageError, after, separator};
 use crate::dataflow::window::Functions;
 
 impl Source<'_> {
@@ -38,7 +38,7 @@ impl Source<'_> {
         Ok(Some(match &self.window.functions {
             Functions::Ranks(_) | Functions::Others(_) => following(None),
             Functions::Frames(frames) => {
-                self.neighbourhood(frames.reach, partition, &row, copies)?
+                self.neighbourhood(frames.reach, partition, from, (&row, copies))?
             }
             Functions::Running(totals) => {
                 let peers = &row[..copies.note as usize];
@@ -49,30 +49,33 @@ impl Source<'_> {
         }))
     }
 
-    /// Returns the [neighbourhood](crate::dataflow::neighbourhood) that begins with a change.
+    /// Returns the [neighbourhood](crate::dataflow::neighbourhood) that begins with the first
+    /// change from the key `from` on.
     fn neighbourhood(
         &self,
         reach: Reach,
         partition: &[u8],
-        changed: &[u8],
-        copies: Copies,
+        from: &[u8],
+        (changed, copies): (&[u8], Copies),
     ) -> Result<Span, StorageError> {
         let keys = sort_keys(partition, changed, copies);
-        let mut first = changed.to_vec();
+        let mut first = partition.to_vec();
+        let mut taken = changed.to_vec();
         let mut margin = reach.margin_before(keys);
         self.rows.scan_back(partition, changed, &mut |row, value| {
             let old = Copies::decode(value);
             let keys = sort_keys(partition, row, old);
             if !margin.takes_sparse(keys, old.count.unsigned_abs(), &self.window.has_values(row)) {
+                first = separator(row, &taken).to_vec();
                 return ControlFlow::Break(());
             }
-            row.clone_into(&mut first);
+            row.clone_into(&mut taken);
             ControlFlow::Continue(())
         })?;
 
         // The margin begins anew after each change.
         let mut span =
-            Span { partition: partition.to_vec(), first, changed: changed.to_vec(), end: None };
+            Span { partition: partition.to_vec(), first, changed: from.to_vec(), end: None };
         let mut end = None;
         let mut margin = reach.margin_after(keys);
         self.scan(&span, changed, &mut |row| {
@@ -81,9 +84,10 @@ impl Source<'_> {
                 margin = reach.margin_after(keys);
             } else if !margin.takes_sparse(keys, row.copies[OLD], &self.window.has_values(row.key))
             {
-                end = Some(row.key.to_vec());
+                end = Some(separator(&taken, row.key).to_vec());
                 return ControlFlow::Break(());
             }
+            row.key.clone_into(&mut taken);
             ControlFlow::Continue(())
         })?;
         span.end = end;

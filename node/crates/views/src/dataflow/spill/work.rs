@@ -13,7 +13,7 @@ use alluvium_core::codec::{Malformed, Reader, Writer};
 
 use super::bookmark::Bookmark;
 use crate::dataflow::deferred::{Deferred, malformed_position};
-use crate::dataflow::state::{Copies, ENTRY_OVERHEAD, Space, StorageError, Visit};
+use crate::dataflow::state::{Copies, ENTRY_OVERHEAD, Space, StorageError, Visit, separator};
 use crate::dataflow::window::{Change, by_partition};
 
 const PARTITIONS: u8 = 1;
@@ -226,7 +226,7 @@ pub(super) fn scan_changes(
 }
 
 /// Removes the entries with a prefix from `first` on, until `bytes_left` has run out. Returns the
-/// key of the first one that remains.
+/// key at which to go on, if any remain.
 pub(super) fn remove_from(
     space: &mut Space<'_>,
     prefix: &[u8],
@@ -244,11 +244,11 @@ fn take_from(
     bytes_left: &mut usize,
     take: &mut dyn FnMut(&[u8], &[u8]),
 ) -> Result<Option<Vec<u8>>, StorageError> {
-    let mut removed = Vec::new();
+    let mut removed: Vec<(Vec<u8>, usize)> = Vec::new();
     let mut next = None;
     space.scan_from(prefix, first, &mut |key, value| {
         if *bytes_left == 0 {
-            next = Some(key.to_vec());
+            next = Some(removed.last().map_or(first, |(last, _)| separator(last, key)).to_vec());
             return ControlFlow::Break(());
         }
         *bytes_left = bytes_left.saturating_sub(ENTRY_OVERHEAD + key.len());
