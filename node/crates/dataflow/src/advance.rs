@@ -242,8 +242,27 @@ impl Stepper<'_> {
     }
 
     /// Runs one step, after which the state has `progress`. If it needs too much memory, it has no
-    /// effect, and `size` shrinks.
+    /// effect, and `size` shrinks. If it leaves a large spill, further steps finish its span.
     pub(crate) async fn step(
+        &self,
+        mut state: WriteGuard,
+        mut work: Work<'_>,
+        mut progress: Progress,
+        size: &mut StepSize,
+    ) -> Result<WriteGuard, SqlError> {
+        let mut permit = None;
+        loop {
+            state = Box::pin(self.single_step(state, work, progress, size)).await?;
+            permit = self.dataflows.steps.for_spill(state.progress.as_ref(), permit).await?;
+            if permit.is_none() {
+                return Ok(state);
+            }
+            work = Work::Changes(Supplied::default());
+            progress = state.progress.clone().ok_or_else(|| changed(self.view))?;
+        }
+    }
+
+    async fn single_step(
         &self,
         state: WriteGuard,
         work: Work<'_>,

@@ -170,6 +170,7 @@ impl Stepper<'_> {
     ) -> Result<WriteGuard, SqlError> {
         let mut size = StepSize::new(STEP_ROWS_MAX.min(self.dataflows.step_events_max));
         let mut cursor = ErasureCursor::default();
+        let mut permit = None;
         while !eraser.is_finished(&cursor) || has_deferred_work(&state) {
             let takes_entries = state.progress.iter().all(|it| eraser.takes_entries(&cursor, it));
             let count = if takes_entries { size.events_max } else { 0 };
@@ -184,6 +185,7 @@ impl Stepper<'_> {
             let moved;
             (state, moved) = self.erasure_step(state, None, count, &mut size, work).await?;
             cursor = moved.unwrap_or(cursor);
+            permit = self.dataflows.steps.for_spill(state.progress.as_ref(), permit).await?;
         }
         Ok(state)
     }
@@ -212,6 +214,7 @@ impl Stepper<'_> {
 
         let mut size = StepSize::new(self.dataflows.step_events_max);
         let mut position = Progress::default();
+        let mut permit = None;
         loop {
             // Deferred work comes first, as in any step.
             let mut next = position.clone();
@@ -235,6 +238,7 @@ impl Stepper<'_> {
             (state, moved) =
                 self.erasure_step(state, ranges.as_ref(), count, &mut size, work).await?;
             position = moved.unwrap_or(position);
+            permit = self.dataflows.steps.for_spill(state.progress.as_ref(), permit).await?;
         }
     }
 

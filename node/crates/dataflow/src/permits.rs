@@ -2,10 +2,14 @@
 //!
 //! The budget is twice the largest step. It consists of two shared permits of three quarters of
 //! that step, and two permits of one quarter for tables: one for small steps and one for backlogs.
+//!
+//! A window that spills keeps its evaluation in memory between steps. If that is large, it needs a
+//! [`SpillPermit`], so that this memory does not grow with the number of views.
 
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::Progress;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The number of permits that any step may take.
@@ -13,6 +17,9 @@ pub(crate) const SHARED_PERMITS: usize = 2;
 
 /// The number of steps that can run at once.
 pub(crate) const PERMITS: usize = SHARED_PERMITS + 2;
+
+/// A node has one permit for large spills, and another for each this many bytes of a step.
+const STEP_BYTES_PER_SPILL: usize = 64 << 20;
 
 /// Decides which permits a step may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +40,7 @@ pub struct StepPermits {
     shared: Arc<Semaphore>,
     small: Arc<Semaphore>,
     bulk: Arc<Semaphore>,
+    spills: Arc<Semaphore>,
     step_bytes_max: usize,
 }
 
@@ -44,6 +52,9 @@ pub struct StepPermit {
     held: Vec<OwnedSemaphorePermit>,
 }
 
+/// The right to keep a large spill in memory. Its holder may wait for nothing but steps.
+pub(crate) type SpillPermit = Option<OwnedSemaphorePermit>;
+
 impl StepPermits {
     /// Creates the permits for steps of up to `step_bytes_max`.
     #[must_use]
@@ -52,6 +63,7 @@ impl StepPermits {
             shared: Arc::new(Semaphore::new(SHARED_PERMITS)),
             small: Arc::new(Semaphore::new(1)),
             bulk: Arc::new(Semaphore::new(1)),
+            spills: Arc::new(Semaphore::new(1 + step_bytes_max / STEP_BYTES_PER_SPILL)),
             step_bytes_max,
         }
     }
@@ -83,11 +95,26 @@ impl StepPermits {
         }
     }
 
+    /// Returns the permit that a state needs after a step, if any. `held` is the one before it.
+    pub(crate) async fn for_spill(
+        &self,
+        progress: Option<&Progress>,
+        held: SpillPermit,
+    ) -> Result<SpillPermit, SqlError> {
+        let Some(progress) = progress.filter(|it| it.spills.is_large()) else { return Ok(None) };
+        if let Some(permit) = held.or_else(|| Arc::clone(&self.spills).try_acquire_owned().ok()) {
+            return Ok(Some(permit));
+        }
+        progress.spills.release();
+        Ok(take(&self.spills, 0).await?.held.pop())
+    }
+
     /// Fails all waiting and later steps.
     pub(crate) fn close(&self) {
         self.shared.close();
         self.small.close();
         self.bulk.close();
+        self.spills.close();
     }
 }
 

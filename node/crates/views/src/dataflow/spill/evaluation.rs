@@ -170,6 +170,11 @@ impl Comparison {
         Ok(Some(pair))
     }
 
+    /// See [`super::Spills::is_large`].
+    pub fn is_large(&self) -> bool {
+        self.versions.iter().any(|version| version.pages.is_large)
+    }
+
     /// Returns the first row of the new version all of whose copies lie after the bound.
     pub fn first_beyond_bound(&self) -> Option<Vec<u8>> {
         self.versions[NEW].beyond.as_ref().map(|row| row.bytes.to_vec())

@@ -86,6 +86,21 @@ impl Progress {
     }
 }
 
+impl Spills {
+    /// Returns true if they keep megabytes: large rows, or many values of a frame.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        self.comparison.iter().any(|kept| kept.lock().as_ref().is_some_and(Comparison::is_large))
+    }
+
+    /// Frees that memory. The next step evaluates its span up to the bookmark again.
+    pub fn release(&self) {
+        if let Some(kept) = &self.comparison {
+            *kept.lock() = None;
+        }
+    }
+}
+
 impl fmt::Debug for Spills {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Spills").field("collecting", &self.collecting).finish_non_exhaustive()

@@ -28,6 +28,13 @@ const READ_GROWTH: usize = 32;
 /// The number of pages that a version keeps for the readers that follow.
 const RECENT_PAGES: usize = 4;
 
+/// The same for pages with a row of at least this size, which make an evaluation large.
+const RECENT_LARGE_PAGES: usize = 2;
+const LARGE_ROW_BYTES: usize = 128 << 10;
+
+/// The memory from which the state of a function makes an evaluation large.
+const LARGE_STATE_BYTES: usize = 1 << 20;
+
 /// The reason for which a window function has no value for a row.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
@@ -79,6 +86,8 @@ pub(super) struct Pages {
     span: Span,
     version: usize,
     recent: VecDeque<Arc<Page>>,
+    /// True once the readers or the functions have kept much memory.
+    pub is_large: bool,
 }
 
 /// The rows on which a window function is evaluated, during a step.
@@ -188,7 +197,7 @@ impl RowKey {
 
 impl Pages {
     pub fn new(span: Span, version: usize) -> Pages {
-        Pages { span, version, recent: VecDeque::new() }
+        Pages { span, version, recent: VecDeque::new(), is_large: false }
     }
 }
 
@@ -203,6 +212,11 @@ impl PartitionRows<'_> {
     #[must_use]
     pub fn cache_bytes(&self) -> usize {
         self.source.context.cache_bytes()
+    }
+
+    /// Reports the memory that a function keeps from one row to the next.
+    pub fn note_state(&mut self, bytes: usize) {
+        self.pages.is_large |= LARGE_STATE_BYTES <= bytes;
     }
 
     /// Moves `page` forward to the one that has a position, or else to the last one.
@@ -225,7 +239,7 @@ impl PartitionRows<'_> {
 
     /// Returns the page at the position `start`, which follows `passed` copies of the row `first`.
     fn read(&mut self, start: u64, first: &[u8], mut passed: u64) -> Result<Arc<Page>, StepError> {
-        let Pages { span, version, recent, .. } = &mut *self.pages;
+        let Pages { span, version, recent, is_large } = &mut *self.pages;
         if let Some(page) = recent.iter().find(|page| page.start == start) {
             return Ok(Arc::clone(page));
         }
@@ -249,9 +263,11 @@ impl PartitionRows<'_> {
             ControlFlow::Continue(())
         })?;
         let rows = self.source.window.rows.decode(keys.iter().map(|key| &*key.bytes))?;
+        let has_large_row = keys.last().is_some_and(|key| LARGE_ROW_BYTES <= key.bytes.len());
+        *is_large |= has_large_row;
         let page = Arc::new(Page { start, rows, keys, next });
         recent.push_front(Arc::clone(&page));
-        recent.truncate(RECENT_PAGES);
+        recent.truncate(if has_large_row { RECENT_LARGE_PAGES } else { RECENT_PAGES });
         Ok(page)
     }
 }

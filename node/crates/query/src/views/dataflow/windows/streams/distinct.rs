@@ -52,7 +52,9 @@ impl Occurrences {
             };
             before == 0 || *count == 0
         });
-        Ok(Vec::from_iter(changes).into())
+        let changes = Vec::from_iter(changes);
+        rows.note_state(self.bytes);
+        Ok(changes.into())
     }
 
     fn count_of(&mut self, value: &[u8]) -> &mut u64 {

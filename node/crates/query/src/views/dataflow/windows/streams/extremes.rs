@@ -3,6 +3,9 @@
 //! The usual queue has each row that beats all later ones, which can be the whole frame. Here one
 //! such queue covers only the first [`RUN_ROWS`] rows of the frame. A second has the best value of
 //! each run of that many rows that begins in the frame. Together they cover it.
+//!
+//! A queue that outgrows its memory, as with long texts, leaves out its worst values. It reads the
+//! frame again once all the better ones have left.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -32,6 +35,12 @@ struct Queue {
     next_row: u64,
     /// The first row of each run, and its best value.
     runs: VecDeque<(u64, ScalarValue)>,
+    /// The memory of those values.
+    bytes: usize,
+    /// True if it lacks runs after the last.
+    is_truncated: bool,
+    /// A reader that has not passed the start of the frame.
+    trailing: ColumnReader,
 }
 
 impl Extreme {
@@ -43,6 +52,9 @@ impl Extreme {
             reader: function.read_arguments(),
             next_row: 0,
             runs: VecDeque::new(),
+            bytes: 0,
+            is_truncated: false,
+            trailing: function.read_arguments(),
         });
         Ok(Extreme { null: function.null()?, bounds: FrameBounds::new(function), near, far })
     }
@@ -70,26 +82,45 @@ impl Queue {
         rows: &mut PartitionRows<'_>,
         frame: Range<u64>,
     ) -> Result<Option<&ScalarValue>, StreamError> {
-        for row in self.next_row.max(frame.start)..frame.end {
+        self.add(rows, self.next_row.max(frame.start)..frame.end)?;
+        self.next_row = frame.end;
+        while let Some((_, left)) = self.runs.pop_front_if(|(run, _)| *run < frame.start) {
+            self.bytes -= left.size();
+        }
+        if self.runs.is_empty() && std::mem::take(&mut self.is_truncated) {
+            self.trailing.limit(rows, frame.start)?;
+            self.reader.clone_from(&self.trailing);
+            self.add(rows, frame.start.next_multiple_of(self.run_rows)..frame.end)?;
+        }
+        rows.note_state(self.bytes);
+        Ok(self.runs.front().map(|(_, value)| value))
+    }
+
+    fn add(&mut self, rows: &mut PartitionRows<'_>, added: Range<u64>) -> Result<(), StreamError> {
+        for row in added {
             let mut columns = scalars(&mut self.reader, rows, row)?.into_iter().flatten();
             let Some(value) = columns.next().filter(|value| !value.is_null()) else { continue };
             if columns.any(|filter| filter != ScalarValue::from(true)) {
                 continue;
             }
+
+            // A value that displaces the last one would also displace those that are left out.
             let beats =
                 |known: &ScalarValue| known.partial_cmp(&value).is_none_or(|it| it == self.wanted);
-            while self.runs.back().is_some_and(|(_, known)| !beats(known)) {
-                self.runs.pop_back();
+            while let Some((_, displaced)) = self.runs.pop_back_if(|(_, known)| !beats(known)) {
+                self.bytes -= displaced.size();
+                self.is_truncated = false;
             }
             let run = row - row % self.run_rows;
-            if self.runs.back().is_none_or(|(last, _)| *last != run) {
+            if self.runs.back().is_some_and(|(last, _)| *last == run) {
+                continue;
+            }
+            self.is_truncated |= rows.cache_bytes() < self.bytes;
+            if !self.is_truncated {
+                self.bytes += value.size();
                 self.runs.push_back((run, value));
             }
         }
-        self.next_row = frame.end;
-        while self.runs.front().is_some_and(|(run, _)| *run < frame.start) {
-            self.runs.pop_front();
-        }
-        Ok(self.runs.front().map(|(_, value)| value))
+        Ok(())
     }
 }

@@ -60,6 +60,7 @@ impl FrameSize {
         while let Some(columns) = self.frame.next(rows, Movement::Leaving, frame.start)? {
             self.bytes -= bytes_of(&columns, self.is_distinct)?;
         }
+        rows.note_state(self.bytes);
         Ok(check(&self.name, self.bytes)?)
     }
 }

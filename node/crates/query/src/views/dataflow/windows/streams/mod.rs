@@ -131,6 +131,7 @@ impl ValueStream for RowByRow {
             match checked.and_then(|_| self.function.value(rows, self.row)) {
                 Ok(value) => {
                     bytes += value.size();
+                    rows.note_state(bytes);
                     values.push(value);
                     self.row += 1;
                 }
