@@ -237,3 +237,17 @@ async fn a_frame_beyond_the_limit_is_quarantined_whatever_the_memory() {
         assert_eq!(world.run("SELECT 1 FROM moving, whole").await.unwrap().notices, [""; 0]);
     }
 }
+
+#[tokio::test]
+async fn a_view_of_an_older_cluster_version_keeps_its_larger_frames() {
+    let world = World::new();
+    world.host.disable_transactions();
+    let script = "CREATE STREAM s (t INT, body TEXT);
+        CREATE MATERIALIZED VIEW v AS
+        SELECT t, cardinality(array_agg(body) OVER (ORDER BY t)) FROM s";
+    world.script(script).await;
+    for time in 1..=3 {
+        world.csv(&format!("INSERT INTO s VALUES ({time}, repeat('x', 3000000))")).await;
+    }
+    assert_eq!(sorted(&world, "TABLE v").await, ["1,1", "2,2", "3,3"]);
+}

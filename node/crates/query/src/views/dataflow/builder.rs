@@ -63,6 +63,8 @@ pub(super) struct Builder<'a> {
     /// every node during an upgrade, so they use no operator whose state or results have changed
     /// since.
     pub has_shards: bool,
+    /// The option of that name, which only the views from cluster version 11 on have.
+    pub divides_windows: bool,
     pub bounds: Bounds,
     pub horizons: Horizons,
     /// The [parts](super::parts) that have been lowered, by name.
@@ -88,6 +90,7 @@ impl<'a> Builder<'a> {
             lowered,
             description,
             has_shards,
+            divides_windows: false,
             bounds,
             horizons,
             parts: HashMap::new(),

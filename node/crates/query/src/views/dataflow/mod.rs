@@ -179,6 +179,7 @@ fn builder_for<'a>(
 ) -> Builder<'a> {
     let has_shards = options.has_filtered_shards();
     let mut builder = Builder { has_shards, ..Builder::new(state) };
+    builder.divides_windows = options.divides_windows;
     builder.horizons.views.clone_from(&views.with_horizon);
     builder.mirrored.clone_from(&views.mirrored);
     builder.bounds.delays = horizon::delays_of(options);

@@ -35,6 +35,7 @@ use datafusion::physical_planner::create_window_expr;
 
 use self::accumulators::{in_filtered_shard, is_exact_total, is_revised, keeps_values};
 use self::frames::FramedInput;
+use self::streams::FrameLimit;
 use super::builder::{Builder, Edge, column_of, listed, unstorable};
 use super::lower::{options_of, sorted_columns};
 use super::sorted_windows::{Reads, SortedWindow};
@@ -64,8 +65,8 @@ struct OverPartition {
     chooses: bool,
     /// True if its accumulator grows with the frame.
     keeps_values: bool,
-    /// True if those values have a limit, which they lack only in a shard of cluster version 10.
-    has_limit: bool,
+    /// The limit of those values, which they lack only in a shard of cluster version 10.
+    limit: Option<FrameLimit>,
     is_revised: bool,
     /// For an exact total with `DISTINCT`, the function without that.
     without_distinct: Option<Arc<dyn WindowExpr>>,
@@ -270,7 +271,8 @@ impl Builder<'_> {
             filter: filter.map(|it| Physical::new(self.state, it, columns)).transpose()?,
             chooses: CHOOSING.contains(&call.fun.name()),
             keeps_values: keeps_values(call, columns),
-            has_limit: !self.has_shards && keeps_values(call, columns),
+            limit: (!self.has_shards && keeps_values(call, columns))
+                .then(|| FrameLimit::of(call, self.divides_windows)),
             is_revised: !self.has_shards && is_revised(call, columns),
             without_distinct: has_plain.then(|| compile(&plain.into())).transpose()?,
             call: call.clone(),

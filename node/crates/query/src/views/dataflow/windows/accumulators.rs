@@ -76,11 +76,9 @@ pub(super) fn keeps_values(call: &WindowFunction, columns: &DFSchema) -> bool {
 }
 
 /// Returns true if cluster version 10 can give other rows for a whole partition. It takes distinct
-/// values in the order of a hash table, can hold more text than the limit of a frame, and cannot
-/// compare nested arrays.
+/// values in the order of a hash table, and cannot compare nested arrays.
 pub(super) fn is_revised(call: &WindowFunction, columns: &DFSchema) -> bool {
-    let has_numbers = input_of(call, columns).is_some_and(|input| input.is_primitive());
-    let may_differ = call.params.distinct || !has_numbers || runs_backwards(call);
+    let may_differ = call.params.distinct || runs_backwards(call);
     (keeps_values(call, columns) && may_differ) || is_nested_extreme(call, columns)
 }
 

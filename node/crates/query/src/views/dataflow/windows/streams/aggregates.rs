@@ -94,7 +94,7 @@ impl Aggregate {
             delivery,
             bounds: FrameBounds::new(function),
             held: FrameRows::new(function, function.without_distinct.is_some()),
-            size: function.has_limit.then(|| FrameSize::new(function)),
+            size: function.limit.clone().map(|limit| FrameSize::new(function, limit)),
             skips_gaps: aggregate.fun().inner().is::<Reproducible>(),
             frame: 0..0,
             value: Ok(empty.clone()),

@@ -8,6 +8,7 @@ use std::ops::Range;
 use alluvium_views::dataflow::{PartitionRows, StreamError};
 use alluvium_views::fold::{Evaluate, EvaluateError};
 use arrow::array::{ArrayRef, RecordBatch};
+use datafusion::logical_expr::expr::WindowFunction;
 
 use super::OverPartition;
 use super::distinct::ENTRY_BYTES;
@@ -21,31 +22,43 @@ const LISTED_MIB_MAX: usize = 8;
 /// What a row of numbers counts towards the limit.
 const NUMBERS_BYTES: usize = 8;
 
+/// The largest step of cluster version 10, into which a whole partition had to fit, and the least
+/// that a row counted towards it. A view of that time thus keeps every row that it could show.
+const FORMER_MIB_MAX: usize = 1_024;
+const FORMER_ROW_BYTES: usize = 88;
+
+/// The limit of one function.
+#[derive(Clone, Debug)]
+pub(in super::super) struct FrameLimit {
+    name: String,
+    mib_max: usize,
+    /// What a row counts besides its values.
+    row_bytes: usize,
+}
+
 /// Measures the frames of one function, ahead of its accumulator.
 pub(super) struct FrameSize {
     frame: FrameRows,
-    is_distinct: bool,
+    limit: FrameLimit,
     bytes: usize,
-    name: String,
 }
 
 impl OverPartition {
     /// Fails if some frame within these rows might exceed the limit.
     pub(in super::super) fn check_size(&self, rows: &RecordBatch) -> Result<(), EvaluateError> {
-        if !self.has_limit {
-            return Ok(());
-        }
+        let Some(limit) = &self.limit else { return Ok(()) };
         let columns = self.arguments.iter().map(|argument| argument.evaluate(rows));
-        let columns = columns.collect::<Result<Vec<_>, _>>()?;
-        check(self.call.fun.name(), bytes_of(&columns, self.call.params.distinct)?)
+        limit.check(limit.bytes_of(&columns.collect::<Result<Vec<_>, _>>()?)?)
     }
 }
 
 impl FrameSize {
-    pub fn new(function: &OverPartition) -> FrameSize {
-        let is_distinct = function.call.params.distinct;
-        let name = function.call.fun.name().into();
-        FrameSize { frame: FrameRows::new(function, is_distinct), is_distinct, bytes: 0, name }
+    pub fn new(function: &OverPartition, limit: FrameLimit) -> FrameSize {
+        FrameSize {
+            frame: FrameRows::new(function, function.call.params.distinct),
+            limit,
+            bytes: 0,
+        }
     }
 
     /// Checks the next frame, which must have rows.
@@ -55,33 +68,47 @@ impl FrameSize {
         frame: &Range<u64>,
     ) -> Result<(), StreamError> {
         while let Some(columns) = self.frame.next(rows, Movement::Entering, frame.end)? {
-            self.bytes += bytes_of(&columns, self.is_distinct)?;
+            self.bytes += self.limit.bytes_of(&columns)?;
         }
         while let Some(columns) = self.frame.next(rows, Movement::Leaving, frame.start)? {
-            self.bytes -= bytes_of(&columns, self.is_distinct)?;
+            self.bytes -= self.limit.bytes_of(&columns)?;
         }
         rows.note_state(self.bytes);
-        Ok(check(&self.name, self.bytes)?)
+        Ok(self.limit.check(self.bytes)?)
     }
 }
 
-fn bytes_of(columns: &[ArrayRef], is_distinct: bool) -> Result<usize, EvaluateError> {
-    let rows = columns[0].len();
-    let entries = if is_distinct { rows * ENTRY_BYTES } else { 0 };
-    if columns.iter().all(|column| column.data_type().is_primitive()) {
-        return Ok(entries + rows * NUMBERS_BYTES);
+impl FrameLimit {
+    /// Returns the limit of a call. `is_new_view` is false for one from before cluster version 11.
+    pub fn of(call: &WindowFunction, is_new_view: bool) -> FrameLimit {
+        let name = call.fun.name().to_owned();
+        if !is_new_view {
+            return FrameLimit { name, mib_max: FORMER_MIB_MAX, row_bytes: FORMER_ROW_BYTES };
+        }
+        let is_list = name == "array_agg" || name == "string_agg";
+        FrameLimit {
+            name,
+            mib_max: if is_list { LISTED_MIB_MAX } else { FRAME_MIB_MAX },
+            row_bytes: if call.params.distinct { ENTRY_BYTES } else { 0 },
+        }
     }
-    Ok(entries + encode(columns)?.iter().map(|row| row.data().len()).sum::<usize>())
-}
 
-fn check(name: &str, bytes: usize) -> Result<(), EvaluateError> {
-    let mib_max =
-        if matches!(name, "array_agg" | "string_agg") { LISTED_MIB_MAX } else { FRAME_MIB_MAX };
-    if bytes <= mib_max << 20 {
-        return Ok(());
+    fn bytes_of(&self, columns: &[ArrayRef]) -> Result<usize, EvaluateError> {
+        let rows = columns[0].len();
+        if columns.iter().all(|column| column.data_type().is_primitive()) {
+            return Ok(rows * (self.row_bytes + NUMBERS_BYTES));
+        }
+        Ok(encode(columns)?.iter().map(|row| self.row_bytes + row.data().len()).sum())
     }
-    Err(EvaluateError::new(format!(
-        "{name} keeps at most {mib_max} MiB of values for one window frame; use a smaller \
-         frame or partition, or an approximate aggregate"
-    )))
+
+    fn check(&self, bytes: usize) -> Result<(), EvaluateError> {
+        let FrameLimit { name, mib_max, .. } = self;
+        if bytes <= mib_max << 20 {
+            return Ok(());
+        }
+        Err(EvaluateError::new(format!(
+            "{name} keeps at most {mib_max} MiB of values for one window frame; use a smaller \
+             frame or partition, or an approximate aggregate"
+        )))
+    }
 }

@@ -33,6 +33,8 @@ use crate::views::dataflow::sessions::gap_of;
 use crate::views::evaluate_error;
 use crate::views::fold::maintained_part::Physical;
 
+pub(super) use self::frame_size::FrameLimit;
+
 /// The state of one function.
 trait RowFunction: Send {
     /// Returns the value of a row. It is called once for each, in order.
