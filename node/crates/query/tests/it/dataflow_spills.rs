@@ -35,7 +35,8 @@ const FRAMES: [&str; 11] = [
 ];
 
 /// Functions over `ORDER BY t`. The last ones fail on some rows.
-const ORDERED: [&str; 9] = [
+const ORDERED: [&str; 10] = [
+    "rank(); dense_rank(); lag(x)",
     "row_number(); rank(); dense_rank()",
     "row_number(); rank(); dense_rank(); percent_rank(); cume_dist(); ntile(7); ntile(500)",
     "lag(x); lead(f, 3, 0); lag(x, -2); lag(x, 0)",

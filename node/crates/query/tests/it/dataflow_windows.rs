@@ -6,7 +6,7 @@ use crate::world::World;
 
 /// Calls whose values do not depend on the order of rows that tie, or whose order is complete. `w`
 /// orders by all columns.
-const CALLS: [&str; 39] = [
+const CALLS: [&str; 41] = [
     "lag(x) OVER w",
     "lead(x, 3, 0) OVER w",
     "lag(x, 2) OVER w AS a, lead(t) OVER w",
@@ -49,6 +49,8 @@ const CALLS: [&str; 39] = [
     "sum(DISTINCT x) OVER (w ROWS 3 PRECEDING) AS a, count(DISTINCT t) OVER (w ROWS 5 PRECEDING)",
     "median(x) OVER (w ROWS 3 PRECEDING) AS a, bit_xor(coalesce(x, 9)) OVER (w ROWS 1 PRECEDING)",
     "array_to_string(array_agg(x) OVER (w ROWS 2 PRECEDING), ' ', '*')",
+    "rank() OVER w AS a, lag(x) OVER w",
+    "rank() OVER (ORDER BY t) AS a, dense_rank() OVER (ORDER BY t) AS c, sum(x) OVER (ORDER BY t)",
 ];
 
 /// Queries whose rows tie only if they are copies.
@@ -172,11 +174,15 @@ async fn a_new_last_row_reads_little_if_kinds_of_functions_share_a_window() {
     let world = World::new();
     let script = "CREATE STREAM s (t BIGINT); INSERT INTO s SELECT * FROM generate_series(1, 3000);
         CREATE MATERIALIZED VIEW v AS SELECT t, lag(t) OVER w AS a, sum(t) OVER w AS b,
-          row_number() OVER w AS c FROM s WINDOW w AS (ORDER BY t)";
+          row_number() OVER w AS c, rank() OVER w AS d, dense_rank() OVER w AS e
+        FROM s WINDOW w AS (ORDER BY t)";
     world.script(script).await;
     let visited = visited_by(&world, "INSERT INTO s VALUES (4000)").await;
     assert!(visited < 100, "{visited} rows were visited");
-    assert_eq!(world.rows("SELECT * FROM v WHERE t = 4000").await, "4000,3000,4505500,3001\n");
+    assert_eq!(
+        world.rows("SELECT * FROM v WHERE t = 4000").await,
+        "4000,3000,4505500,3001,3001,3001\n"
+    );
 }
 
 #[tokio::test]

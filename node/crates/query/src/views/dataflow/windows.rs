@@ -11,6 +11,7 @@ mod mixed;
 mod moving_sum;
 mod reach;
 mod running;
+mod running_ranks;
 mod streams;
 
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! Divides a window that has both running totals and functions with a reach.
 //!
 //! One operator for both would read whole partitions, while each kind by itself reads only the rows
-//! near a new one. The running totals come first. Among them, `row_number` is a running count.
+//! near a new one. The running totals come first. Among them, `row_number` is a running count,
+//! and so are the other [ranks](super::running_ranks).
 
 use std::sync::Arc;
 
@@ -16,7 +17,8 @@ use datafusion::logical_expr::{
 
 use super::reach::of_call;
 use super::running::is_running;
-use super::{function_of, same_window};
+use super::running_ranks::is_running_rank;
+use super::{function_of, rank_of, same_window};
 
 const POSITION: &str = "position#";
 
@@ -32,7 +34,8 @@ pub(crate) fn divide(plan: LogicalPlan, state: &SessionState) -> Result<LogicalP
 fn divided(window: &Window, state: &SessionState) -> Result<Option<LogicalPlan>> {
     let Window { input, window_expr: exprs, schema } = window;
     let columns = input.schema();
-    if !exprs.windows(2).all(|pair| same_window(&pair[0], &pair[1])) {
+    let are_ranks = |exprs: &[Expr]| exprs.iter().all(|expr| rank_of(expr).is_some());
+    if are_ranks(exprs) || !exprs.windows(2).all(|pair| same_window(&pair[0], &pair[1])) {
         return Ok(None);
     }
 
@@ -44,7 +47,7 @@ fn divided(window: &Window, state: &SessionState) -> Result<Option<LogicalPlan>>
         let Some(call) = function_of(expr) else { return Ok(None) };
         if call.fun.name() == "row_number" {
             numbers.push(position(call, state)?.alias(field.name()));
-        } else if is_running(call, columns) {
+        } else if is_running(call, columns) || is_running_rank(call, columns) {
             totals.push(expr.clone());
         } else if of_call(call, columns).is_some() {
             framed.push(expr.clone());
@@ -52,16 +55,18 @@ fn divided(window: &Window, state: &SessionState) -> Result<Option<LogicalPlan>>
             return Ok(None);
         }
     }
-    if [&numbers, &totals, &framed].iter().any(|kind| kind.len() == exprs.len()) {
+    if [&totals, &framed].iter().any(|kind| kind.len() == exprs.len()) {
         return Ok(None);
     }
 
     // The second operator orders equal rows by the values of the first. If those can differ, the
     // position must come before them, so that both operators have one order.
-    let counts_rows =
-        |call: &&WindowFunction| call.params.window_frame.units == WindowFrameUnits::Rows;
+    // Ranks need it too, because they have subtotals only beside another running total.
+    let needs_position = |call: &&WindowFunction| {
+        call.params.window_frame.units == WindowFrameUnits::Rows || are_ranks(&totals)
+    };
     if numbers.is_empty()
-        && let Some(call) = totals.iter().filter_map(function_of).find(counts_rows)
+        && let Some(call) = totals.iter().filter_map(function_of).find(needs_position)
     {
         numbers.push(position(call, state)?.alias(POSITION));
     }

@@ -19,7 +19,8 @@ use datafusion::physical_expr::aggregate::AggregateFunctionExpr;
 use datafusion::physical_expr::window::PlainAggregateWindowExpr;
 
 use super::reach::range_keys;
-use super::{OverPartition, function_of};
+use super::running_ranks::{RunningRank, is_running_rank};
+use super::{OverPartition, function_of, rank_of};
 use crate::views::dataflow::builder::{Builder, unstorable};
 use crate::views::evaluate_error;
 
@@ -40,8 +41,14 @@ impl Builder<'_> {
         exprs: &[Expr],
         columns: &DFSchema,
     ) -> Result<Option<RunningTotals>, SqlError> {
+        // Ranks by themselves have their own operator, which a filter can bound.
+        let takes_ranks = self.divides_windows && exprs.iter().any(|expr| rank_of(expr).is_none());
         let mut functions: Vec<Box<dyn RunningTotal>> = Vec::new();
         for expr in exprs {
+            if takes_ranks && function_of(expr).is_some_and(|call| is_running_rank(call, columns)) {
+                functions.push(Box::new(RunningRank::new(self.window_function(expr, columns)?)));
+                continue;
+            }
             let Some(call) = function_of(expr).filter(|call| is_running(call, columns)) else {
                 return Ok(None);
             };
@@ -68,10 +75,9 @@ impl Builder<'_> {
 /// which it can go on exactly.
 pub(super) fn is_running(call: &WindowFunction, columns: &DFSchema) -> bool {
     let frame = &call.params.window_frame;
-    let has_known_peers = match frame.units {
+    let has_known_end = match frame.units {
         WindowFrameUnits::Rows => true,
-        WindowFrameUnits::Range => range_keys(call, columns)
-            .is_some_and(|keys| !keys.is_empty() && !keys.iter().any(DataType::is_floating)),
+        WindowFrameUnits::Range => has_known_peers(call, columns),
         WindowFrameUnits::Groups => false,
     };
     let [value] = call.params.args.as_slice() else { return false };
@@ -84,9 +90,15 @@ pub(super) fn is_running(call: &WindowFunction, columns: &DFSchema) -> bool {
     };
     frame.start_bound.is_unbounded()
         && frame.end_bound == WindowFrameBound::CurrentRow
-        && has_known_peers
+        && has_known_end
         && has_exact_state
         && !call.params.distinct
+}
+
+/// Returns true if the peers of a row are those whose sort keys have the same encoding.
+pub(super) fn has_known_peers(call: &WindowFunction, columns: &DFSchema) -> bool {
+    range_keys(call, columns)
+        .is_some_and(|keys| !keys.is_empty() && !keys.iter().any(DataType::is_floating))
 }
 
 impl Running {
