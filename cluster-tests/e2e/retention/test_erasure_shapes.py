@@ -53,11 +53,6 @@ class ShapeCase(unittest.TestCase):
         node.sql("ALTER STREAM orders SET (retention = '30 days')")
         self.add(*KEPT)
 
-        # The expired orders are final only in a copy that has applied the later ones.
-        for each in self.nodes:
-            for name in views:
-                once_available(partial(each.sql, f"SELECT count(*) FROM {name}"))
-
     def has_expired(self, node: Node) -> bool:
         return node.sql("SELECT count(*) FROM orders") == [(0,)]
 

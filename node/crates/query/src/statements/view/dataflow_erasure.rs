@@ -117,11 +117,19 @@ pub(crate) async fn plan(
         let leaves_trace = effect.counted.is_some()
             || effect.plan.effects.contains(&ErasureEffect::Replaced)
             || dataflow.graph.has_horizon();
-        if leaves_trace && !found.is_empty() {
+
+        // Which rows are final must not depend on how far a copy happens to be.
+        let reads_horizon = [ErasureEffect::Final, ErasureEffect::Neighbours]
+            .iter()
+            .any(|kind| effect.plan.effects.contains(kind));
+        if reads_horizon || (leaves_trace && !found.is_empty()) {
             if !dataflow.has_stages() {
                 Box::pin(catch_up(context, view, &dataflow)).await?;
             }
-            counted.0.extend(stream.partitions().map(|(it, _)| (it, found.of(it).end())));
+            for (partition, _) in stream.partitions() {
+                let cut = statement.cut.0.get(&partition).copied().filter(|_| reads_horizon);
+                counted.0.insert(partition, found.of(partition).end().max(cut.unwrap_or_default()));
+            }
         }
         let newest = holds.history(view.id).map_or(0, |history| history.erasures.newest);
         let erasure = ViewErasure {
