@@ -115,3 +115,8 @@ async fn a_window_over_a_large_key_stays_within_the_budget() -> Result<()> {
 async fn joins_deduplication_and_frames_have_level_state() -> Result<()> {
     run(&["unittest", "retention.test_freeing"]).await
 }
+
+#[tokio::test]
+async fn idle_views_share_the_watchers_of_remote_partitions() -> Result<()> {
+    run(&["unittest", "retention.test_idle_views"]).await
+}

@@ -1,5 +1,5 @@
 //! The task that keeps one copy of a table or dataflow current, so that reads find little left to
-//! do. It sleeps until a local partition has new events or its assignment is renewed.
+//! do. It sleeps until a partition has new events or its assignment is renewed.
 //!
 //! The first node whose copy has caught up makes a new generation the current one. Other
 //! nodes then read that copy until their own has caught up. The catalog lets an heir wait for all.
@@ -23,6 +23,7 @@ use futures::future::select_all;
 use tokio::sync::watch;
 
 use super::Node;
+use crate::read::ends::POLL_INTERVAL;
 use crate::view::dataflow_lag::Lag;
 
 /// The least time between two attempts. The events of one interval share a step.
@@ -34,10 +35,6 @@ const URGENT_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The interval at which a view with `now()` follows the clock.
 const TIME_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The interval at which partitions that only other nodes hold are polled. A copy with subscribers
-/// also watches their ends.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The interval at which a copy deletes what its readers have had, or asks a table to lend.
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
@@ -79,8 +76,10 @@ pub(super) struct CopyUpkeep {
     shard: u32,
     /// True if the copy had subscribers when it was last found unlocked.
     has_subscribers: bool,
-    /// The ends of the partitions without a replica here, while the copy has subscribers.
+    /// The ends of the partitions without a replica here.
     remote_ends: Vec<watch::Receiver<Range<Offset>>>,
+    /// True if one of them has closed since the last attempt. The next one reports a lost owner.
+    has_lost_end: bool,
     /// Runs since the task began, and the time by it at which the next trim is due.
     age: Stopwatch,
     trim_at: Duration,
@@ -114,6 +113,7 @@ impl CopyUpkeep {
             shard,
             has_subscribers: false,
             remote_ends: Vec::new(),
+            has_lost_end: false,
             age: Stopwatch::start(),
             trim_at: FIRST_TRIM,
         }
@@ -142,10 +142,14 @@ impl CopyUpkeep {
             let run = runs.borrow().of(assignment.view.id).cloned();
             let has_stages = assignment.view.definition.options.has_stages();
             let mut ends = self.local_ends(&status);
+            // The former receivers keep their pollers running until the new ones exist.
+            let former = std::mem::take(&mut self.remote_ends);
+            self.has_lost_end |= former.iter().any(|end| end.has_changed().is_err());
             let due = match &run {
                 Some(run) => self.due_in_run(run, &assignment, &status, &last),
                 None => self.due(&assignment, &status, &last),
             };
+            drop(former);
             let interval = match due {
                 Due::OnRounds => {
                     ends.clear();
@@ -160,6 +164,7 @@ impl CopyUpkeep {
 
             let wait = interval.map(|interval| interval.saturating_sub(last.since.elapsed()));
             if wait == Some(Duration::ZERO) {
+                self.has_lost_end = false;
                 last = self.attempt(assignment).await;
                 continue;
             }
@@ -198,21 +203,23 @@ impl CopyUpkeep {
         ends.collect()
     }
 
-    /// Watches the remote partitions of a copy with subscribers. Returns true if one has new
-    /// events.
+    /// Watches the remote partitions that the copy reads. Returns true if one has new events.
     fn watch_remote(&mut self, view: &View, status: &CopyStatus) -> bool {
         let found = self.dataflows.has_subscribers(view.id, self.shard);
         self.has_subscribers = found.unwrap_or(self.has_subscribers);
-        if !self.has_subscribers {
-            return false;
-        }
         let progress = &status.progress;
-        let streams = self.node.streams.all();
         let mut has_events = false;
-        for served in streams.values().filter(|it| progress.frontiers.contains_key(&it.stream.id)) {
-            for partition in served.partitions.iter().filter(|partition| !partition.is_here()) {
-                let ends = self.node.remote_ends.watch(partition);
-                has_events |= progress.next(served.stream.id, partition.number) < ends.borrow().end;
+        for id in progress.frontiers.keys() {
+            let Some(served) = self.node.streams.with_id(*id) else { continue };
+            let partitions = served.partitions.iter().filter(|it| status.reads(it.number));
+            for partition in partitions.filter(|partition| !partition.is_here()) {
+                let ends = if self.has_subscribers {
+                    self.node.remote_ends.watch(partition)
+                } else {
+                    self.node.remote_ends.watch_patiently(partition)
+                };
+                let held = ends.borrow().clone();
+                has_events |= progress.next(*id, partition.number).max(held.start) < held.end;
                 self.remote_ends.push(ends);
             }
         }
@@ -249,9 +256,6 @@ impl CopyUpkeep {
     }
 
     fn due(&mut self, assignment: &Assignment, status: &CopyStatus, last: &Attempt) -> Due {
-        // The former receivers keep their pollers running until the new ones exist.
-        let _former = std::mem::take(&mut self.remote_ends);
-
         // A change of the definition may have added an index, or removed the cause of a failure.
         if last.view != assignment.view || last.inputs != assignment.inputs {
             return Due::After(Duration::ZERO);
@@ -294,7 +298,7 @@ impl CopyUpkeep {
         if status.tables.len() != progress.links.borrowing.len() {
             return Due::OnEvents(Some(TRIM_INTERVAL));
         }
-        Due::OnEvents(lag.has_remote.then_some(POLL_INTERVAL))
+        Due::OnEvents(self.has_lost_end.then_some(POLL_INTERVAL))
     }
 
     async fn attempt(&self, assignment: Assignment) -> Attempt {
