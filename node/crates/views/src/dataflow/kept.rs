@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use alluvium_core::time::Time;
+
 use super::graph::{Graph, NodeId, Operator};
 
 /// The part of a graph that is the same in the former one.
@@ -13,7 +15,7 @@ pub struct Kept {
     pub rows: KeptRows,
     /// The events of sessions, if they pass those on too.
     pub events: Option<KeptEvents>,
-    /// True if the new state depends on which sessions the former copy has freed.
+    /// True if the new state depends on where the former copy stands.
     pub is_positional: bool,
 }
 
@@ -35,6 +37,8 @@ pub enum KeptRows {
     Result,
     /// The same for sessions that a horizon frees. Each row gains the last time of its session.
     Sessions(KeptSessions),
+    /// None: the graphs differ only in `idle_after`. This has the creation of the former view.
+    Unchanged(Time),
 }
 
 /// The aggregate of the sessions in a former result.

@@ -9,6 +9,9 @@
 //! A result does not depend on the order of changes, so the state is again a function of the
 //! frontiers, wherever the former copy stood. No sweep runs before the replay has ended, because
 //! the replayed rows may be older than the horizon.
+//!
+//! If only `idle_after` changes, all nodes are kept and none runs. The new value holds from where
+//! the former copy stood, so the copies must agree on one such state.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -28,7 +31,7 @@ use super::output::{INDEX_PART, OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
 use super::progress::{Progress, Usage};
 use super::schedule::{SchedulePart, TIME_BYTES};
 use super::state::{Copies, ENTRY_OVERHEAD, StorageError, Stored, Writes, prefix_of};
-use super::step::{Purpose, Supplied, step_with};
+use super::step::{Purpose, Supplied, step_with, store_result};
 use super::{map, upsert};
 
 /// The memory that a step needs for each byte of the former state that it reads.
@@ -96,6 +99,8 @@ enum Contents {
     Events(NodeId),
     /// The result.
     Result,
+    /// The result, which is also that of the new graph.
+    SameResult,
     /// The result of sessions, as of a horizon.
     Sessions(KeptSessions, Option<Time>),
     /// The rows in a schedule of the outlet at the start of a path.
@@ -133,7 +138,8 @@ impl Succession {
     ) -> Succession {
         // The outlet of the former result moves to the new one, so its schedules are left out.
         let origins = kept.origins(graph, former_graph);
-        let outlet = former_graph.path_from_outlet().map(|path| path[0]);
+        let is_unchanged = matches!(kept.rows, KeptRows::Unchanged(_));
+        let outlet = former_graph.path_from_outlet().filter(|_| !is_unchanged).map(|path| path[0]);
         let mut tasks = VecDeque::new();
         let mut copy = |node, start, end| {
             tasks.push_back(Task::Read { start, end, node, contents: Contents::State });
@@ -150,7 +156,9 @@ impl Succession {
         }
         let [start, end] = [QUARANTINE_PART, INDEX_PART].map(|part| prefix_of(OUTPUT_NODE, part));
         copy(OUTPUT_NODE.into(), start, end);
-        tasks.push_back(Task::Begin(dropped));
+        if !is_unchanged {
+            tasks.push_back(Task::Begin(dropped));
+        }
         tasks.extend(replays(kept, former_graph, former));
         if let Some(KeptEvents { input, window }) = kept.events {
             tasks.push_back(Task::part(origins[&window], 0, input, Contents::Events(window)));
@@ -160,10 +168,15 @@ impl Succession {
             frontiers: former.frontiers.clone(),
             closed_until: former.marks.closed.until,
         };
+        let marks = if let KeptRows::Unchanged(created_at) = kept.rows {
+            former.marks.for_other_idle_after(former_graph, created_at)
+        } else {
+            former.marks.renumbered(&origins).without_horizon()
+        };
         let progress = Progress {
             quarantined: former.quarantined,
             frontiers: former.frontiers.clone(),
-            marks: former.marks.renumbered(&origins).without_horizon(),
+            marks,
             diverged: former.diverged.clone(),
             inherited: Some(inherited),
             ..before_first_step(graph, former)
@@ -254,6 +267,7 @@ impl Succession {
             Contents::Rows => stored_rows(&own.graph.nodes[node].operator, entries)?,
             Contents::Events(window) => stored_rows(&own.graph.nodes[window].operator, entries)?,
             Contents::Result => result()?,
+            Contents::SameResult => return store(own, &result()?, &mut self.progress, limits),
             Contents::Sessions(sessions, horizon) => {
                 let schema = &own.graph.nodes[node].schema;
                 let rows = sessions.with_last_times(former, horizon, result()?, schema)?;
@@ -285,6 +299,20 @@ impl Succession {
         }
         Writes { puts: entries, deletes: Vec::new() }
     }
+}
+
+/// Adds rows to the result and its indexes, past all operators and outlets.
+fn store(
+    own: GraphState<'_>,
+    rows: &Changes,
+    progress: &mut Progress,
+    limits: &Limits,
+) -> Result<Writes, StepError> {
+    // The result has no log during a succession, so nothing is lent.
+    let (mut writes, mut lent) = (Writes::default(), Writes::default());
+    let context = Context::new(limits);
+    store_result(own.graph, rows, own.stored, progress, &mut writes, &mut lent, context)?;
+    Ok(writes)
 }
 
 /// Runs a step without events.
@@ -331,6 +359,7 @@ fn replays(kept: &Kept, former_graph: &Graph, former: &Progress) -> Vec<Task> {
     let mut tasks = Vec::new();
     match &kept.rows {
         KeptRows::Groups(nodes) => return nodes.iter().map(groups).collect(),
+        KeptRows::Unchanged(_) => return vec![result(Contents::SameResult)],
         KeptRows::Result => tasks.push(result(Contents::Result)),
         KeptRows::Sessions(sessions) => {
             tasks.push(groups((&sessions.group, &sessions.group)));

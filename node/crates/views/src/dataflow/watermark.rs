@@ -398,6 +398,25 @@ impl Marks {
         Marks { watermark: None, horizon: None, swept: None, closed, ..self.clone() }
     }
 
+    /// Returns the marks for a graph that differs from `former` only in `idle_after`. A partition
+    /// keeps what its silence has gained, so no horizon goes back.
+    pub(super) fn for_other_idle_after(&self, former: &Graph, created_at: Time) -> Marks {
+        let mut marks = Marks { swept: None, ..self.clone() };
+        if marks.closed.since == Time::default() {
+            marks.closed.since = created_at;
+        }
+        for (node, gate) in former.gates() {
+            for partition in 0..gate.partitions {
+                let known = self.partition(gate, (node, partition));
+                let newest = gate.newest_at(known, self.closed.until);
+                if newest != known.newest {
+                    marks.partitions.insert((node, partition), PartitionMark { newest, ..known });
+                }
+            }
+        }
+        marks
+    }
+
     /// Completes the handovers, once all gates have reached their offsets.
     pub(super) fn finish_handovers(&mut self, graph: &Graph) {
         for (node, gate) in graph.gates() {

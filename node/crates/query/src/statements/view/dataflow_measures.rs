@@ -1,7 +1,8 @@
 //! Lets a dataflow with a [history](super::dataflow_history) gain aggregates, or change what
-//! follows them, and keep its state (ADR 0024). A new aggregate covers the retained events.
+//! follows them or its `idle_after`, and keep its state (ADR 0024). A new aggregate covers the
+//! retained events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 use std::sync::Arc;
 
@@ -37,7 +38,9 @@ pub(super) async fn inherit(
 ) -> Result<Option<(DataflowHeir, Vec<String>)>, SqlError> {
     let (Some(plan), Some(stored)) = (&known.dataflow, &view.plan) else { return Ok(None) };
     let Some(holds) = context.host.view_holds() else { return Ok(None) };
-    if holds.lost(view.id).is_none() || !differs_only_in_query(&view.definition, definition) {
+    let may_inherit = differs_only_in_query(&view.definition, definition)
+        || differs_only_in_idle_after(&view.definition, definition);
+    if holds.lost(view.id).is_none() || !may_inherit {
         return Ok(None);
     }
 
@@ -46,7 +49,7 @@ pub(super) async fn inherit(
     let pins = context.pin_sources(plan, &Freshness::Linearizable).await?;
     let (starts, since) = retained(context, &holds, &plan.scanned(&pins)).await?;
     let cut = Box::pin(watermarks(context, view, plan, &pins)).await?;
-    let predecessor = Predecessor { stored: &stored.bytes, plan, starts: &starts, cut: &cut };
+    let predecessor = Predecessor { view, stored: &stored.bytes, plan, starts: &starts, cut: &cut };
     let planned = context.compiler.heir(definition, known, &predecessor, &streams, &views)?;
     let Some(HeirPlan { bytes, measures, lacks_session_ends, over_rows }) = planned else {
         return Ok(None);
@@ -59,13 +62,14 @@ pub(super) async fn inherit(
     let name = &definition.name;
     let mut late_measures = BTreeMap::new();
     let mut notices = Vec::new();
+    let mut named = BTreeSet::new();
     let sources = Vec::from_iter(measures.iter().map(|it| it.source.map(|source| source as u16)));
     for ((measure, source), index) in measures.iter().zip(&sources).zip(0..=u16::MAX) {
         let inherited = |source: u16| view.lineage.as_ref()?.late_measures.get(&source).copied();
         let since = if measure.is_late { since } else { source.and_then(inherited) };
         let Some(since) = since else { continue };
         late_measures.insert(index, since);
-        if measure.is_late {
+        if measure.is_late && named.insert(&measure.text) {
             notices.push(format!(
                 "in view \"{name}\", {} {}; the other columns keep their history",
                 measure.text,
@@ -93,25 +97,41 @@ pub(super) async fn inherit(
 pub(super) fn explain(view: &View, compiled: &CompiledView, rows: &mut [ExplainRow]) {
     let (Some(lineage), Some(plan)) = (&view.lineage, &compiled.dataflow) else { return };
     let Some(result) = rows.get_mut(plan.graph.nodes.len()) else { return };
+    // Grouping sets have each call twice if one of them is empty.
+    let mut named = BTreeSet::new();
     for (index, since) in &lineage.late_measures {
         let text = plan.heritage.as_ref().and_then(|it| it.measures.get(usize::from(*index)));
         let aggregate = text.map_or("an aggregate", String::as_str);
-        result.why += &format!("; {aggregate} was added later, and {}", late_text(*since));
+        if named.insert((aggregate, *since)) {
+            result.why += &format!("; {aggregate} was added later, and {}", late_text(*since));
+        }
     }
 }
 
 /// Returns true if two definitions have other queries, and at most other indexes or another change
 /// log.
 pub(super) fn differs_only_in_query(former: &ViewDefinition, definition: &ViewDefinition) -> bool {
+    former.query != definition.query
+        && former.options.idle_after == definition.options.idle_after
+        && is_otherwise_alike(former, definition)
+}
+
+/// Like [`differs_only_in_query`], for the same query with another `idle_after`.
+fn differs_only_in_idle_after(former: &ViewDefinition, definition: &ViewDefinition) -> bool {
+    former.query == definition.query
+        && former.options.idle_after != definition.options.idle_after
+        && is_otherwise_alike(former, definition)
+}
+
+fn is_otherwise_alike(former: &ViewDefinition, definition: &ViewDefinition) -> bool {
     let options = |view: &ViewDefinition| ViewOptions {
         indexes: Vec::new(),
         change_log: None,
         extends: None,
+        idle_after: None,
         ..view.options.clone()
     };
-    former.query != definition.query
-        && former.dialect == definition.dialect
-        && options(former) == options(definition)
+    former.dialect == definition.dialect && options(former) == options(definition)
 }
 
 /// Returns the first events that retention cannot delete without the catalog's consent, and the

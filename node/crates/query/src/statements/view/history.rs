@@ -122,6 +122,10 @@ pub(crate) async fn check_replacement(
     if view.definition.options.dataflow && is_changed && loss == HistoryLoss::Refused {
         return Err(lost.of(view).dataflow_refusal());
     }
+    let is_different = matches!(likeness, Likeness::Different);
+    if definition.options.dataflow && is_different && loss == HistoryLoss::Refused {
+        return Err(lost.of(view).fold_refusal());
+    }
     lost.of(view).replace(likeness, loss)
 }
 
@@ -222,11 +226,26 @@ impl Deleted<'_> {
         SqlError::invalid(format!(
             "{}, and a new generation would omit them. A replacement can keep them only if it \
              keeps the options, FROM, WHERE, GROUP BY and every aggregate: start from the query in \
-             SHOW VIEWS, which a rename may have rewritten. If a horizon frees its groups, the view \
-             must also have selected all their keys. Without GROUP BY, a new column can use only \
-             the selected ones, and no window function if the view has a retention. Otherwise \
-             keep this view and create another, or add WITH (accept_history_loss = true)",
+             SHOW VIEWS, which a rename may have rewritten. It can change idle_after only with the \
+             very same query. If a horizon frees its groups, the view must also have selected all \
+             their keys, and grouping() of those that are rolled up and can be null. Without GROUP \
+             BY, a new column can use only the selected ones, and no window function if the view \
+             has a retention. Otherwise keep this view and create another, or add WITH \
+             (accept_history_loss = true)",
             self.cause()
+        ))
+    }
+
+    /// Returns the refusal of a dataflow in the place of a fold.
+    fn fold_refusal(self) -> SqlError {
+        SqlError::invalid(format!(
+            "{}, and a new generation would omit them: the new query needs a dataflow, which \
+             cannot take over the state of a fold. To add an aggregate such as median, keep this \
+             view and create another with the same GROUP BY and that aggregate, and join them in a \
+             plain view: FROM {} a LEFT JOIN other b ON a.key IS NOT DISTINCT FROM b.key. \
+             Otherwise add WITH (accept_history_loss = true)",
+            self.cause(),
+            self.view
         ))
     }
 

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::PlanTree;
+use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Result, ScalarValue};
 use datafusion::logical_expr::utils::{enumerate_grouping_sets, grouping_set_to_exprlist};
 use datafusion::logical_expr::{
@@ -20,10 +22,18 @@ const SET: &str = "_grouping_set";
 const SETS_MAX: usize = 64;
 
 /// The id of a set, as `grouping` reads it, and its keys.
-type Set = (ScalarValue, Vec<Expr>);
+pub(super) type Set = (ScalarValue, Vec<Expr>);
 
 pub(super) fn has_sets(aggregate: &Aggregate) -> bool {
     matches!(aggregate.group_expr[..], [Expr::GroupingSet(_)])
+}
+
+/// Applies [`expand`] throughout a query.
+pub(super) fn expand_all(query: &LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    query.clone().rewrite_all_up(|node| match node {
+        LogicalPlan::Aggregate(own) if has_sets(&own) => expand(&own).map(Transformed::yes),
+        other => Ok(Transformed::no(other)),
+    })
 }
 
 /// Returns a plan with the same rows and columns as an aggregate that [`has_sets`].
@@ -52,7 +62,7 @@ pub(super) fn expand(aggregate: &Aggregate) -> Result<LogicalPlan> {
     all.project(Vec::from_iter(named))?.build()
 }
 
-fn sets_of(aggregate: &Aggregate, keys: &[&Expr]) -> Result<Vec<Set>> {
+pub(super) fn sets_of(aggregate: &Aggregate, keys: &[&Expr]) -> Result<Vec<Set>> {
     // The product with the empty set spells out a `ROLLUP` or `CUBE`.
     let empty = Expr::GroupingSet(GroupingSet::GroupingSets(vec![Vec::new()]));
     let product = enumerate_grouping_sets(vec![aggregate.group_expr[0].clone(), empty])?;

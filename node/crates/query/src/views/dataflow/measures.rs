@@ -10,7 +10,8 @@
 //!
 //! This module pairs the aggregates of the two queries. `groups` keeps those of the predecessor,
 //! and `result` (with `selection`) its whole plan. `sessions` plans the new part for sessions.
-//! `rows` adds columns to a result without pairing any aggregate.
+//! `rows` adds columns to a result without pairing any aggregate. `sets` tells the grouping sets in
+//! a result apart.
 
 mod equality;
 mod groups;
@@ -18,6 +19,7 @@ mod result;
 mod rows;
 mod selection;
 mod sessions;
+mod sets;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -119,8 +121,9 @@ impl Extension {
         Ok(LogicalPlan::Aggregate(part))
     }
 
+    /// Returns the number of columns before the calls. The id of a grouping set is the last.
     fn key_count(&self) -> usize {
-        self.aggregate.group_expr.len()
+        self.aggregate.schema.fields().len() - self.aggregate.aggr_expr.len()
     }
 
     /// Returns the indexes of the new calls.

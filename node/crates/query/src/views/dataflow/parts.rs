@@ -29,7 +29,8 @@ const SESSIONS: &str = "sessions of part 1";
 #[derive(Clone)]
 pub(super) struct Parts {
     pub all: Vec<Part>,
-    /// The number of leading parts that have the predecessor's state.
+    /// The number of leading parts that have the predecessor's state. It is 0 if the whole plan
+    /// has, because only `idle_after` differs.
     pub kept: usize,
     pub reading: Reading,
     /// See [`Heritage::measures`].
@@ -131,7 +132,13 @@ impl Parts {
     }
 
     /// Completes a plan that was lowered with these parts.
-    pub fn complete(&self, plan: &mut DataflowPlan, heritage: Heritage) {
+    pub fn complete(&self, plan: &mut DataflowPlan, mut heritage: Heritage) {
+        if self.kept == 0 {
+            let nodes = plan.graph.nodes.len();
+            let rows = KeptRows::Unchanged(self.cut.marks.closed.since);
+            heritage.kept = Kept { nodes, rows, events: None, is_positional: true };
+            heritage.scans = plan.scans.len();
+        }
         let streams = Vec::from_iter(plan.scans.iter().map(|scan| plan.streams[scan.stream].id));
         plan.graph.hand_over(heritage.kept.nodes, &streams, &self.cut);
         plan.heritage = Some(heritage);

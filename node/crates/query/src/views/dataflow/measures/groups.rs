@@ -14,6 +14,7 @@ use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::{Aggregate, LogicalPlan, Projection};
 
 use super::{Extension, Replacement, Rewritten, aggregates_of, columns_of, left_join, named_like};
+use crate::views::dataflow::grouping_sets::has_sets;
 use crate::views::dataflow::inline::mirror_number;
 use crate::views::dataflow::parts::{Part, Parts, Place, Reading, last_aggregate};
 use crate::views::dataflow::{builder_for, lowered, optimize};
@@ -77,7 +78,9 @@ impl Replacement<'_> {
                 return Ok(TreeNodeRecursion::Continue);
             };
             let is_correlated = !node.all_out_ref_exprs().is_empty();
-            if is_correlated || reads_only(node, &[], &|_| false)? {
+            // A part is one operator, so grouping sets can be chosen only once they are expanded.
+            let is_plain = !has_sets(&self.pairing.extensions[number].aggregate);
+            if is_correlated || !is_plain || reads_only(node, &[], &|_| false)? {
                 return Ok(TreeNodeRecursion::Continue);
             }
 

@@ -14,6 +14,7 @@ use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Projection, Sort, iden
 use super::selection::{Selection, Substitutes, sorted, substitute_all};
 use super::sessions::{FinalSessions, with_last_time};
 use super::{Extension, Replacement, Rewritten, columns_of, left_join, named_like};
+use crate::views::dataflow::grouping_sets::has_sets;
 use crate::views::dataflow::optimize;
 use crate::views::dataflow::parts::{Part, Parts, Reading};
 
@@ -30,7 +31,8 @@ impl Replacement<'_> {
         let Some(shown) = self.shown(extension)? else { return Ok(None) };
         let columns = columns_of(&extension.aggregate.schema);
         let (keys, calls) = columns.split_at(extension.key_count());
-        let keys: Option<Vec<usize>> = keys.iter().map(|key| shown.column_with(key)).collect();
+        let identity = self.identity(&extension.aggregate, keys, &shown)?;
+        let keys: Option<Vec<usize>> = identity.iter().map(|key| shown.column_with(key)).collect();
         let Some(result) = self.keep_result(extension, &shown, keys.as_deref(), &mut parts)? else {
             return Ok(None);
         };
@@ -52,6 +54,8 @@ impl Replacement<'_> {
                     None => FinalSessions::Incomplete,
                 };
                 extension.part_in_kept_sessions(&parts, &keys, finals)?
+            } else if has_sets(&extension.aggregate) {
+                extension.part_with_sets(identity)?
             } else if extension.session().is_none() {
                 extension.new_part()?
             } else {

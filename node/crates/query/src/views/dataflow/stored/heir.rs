@@ -6,12 +6,17 @@
 //! reading: "groups" | list of (aggregate u64 | first part u64 | list of (part u64 | column u64))
 //!          or "result", or "sessions" | keys: list of u64
 //! ```
+//!
+//! With `kept` = 0, the parts and the query are those of the predecessor, which may have no parts.
+//! The cut then has only the time from which a partition without events is silent.
 
 use std::collections::BTreeMap;
 
 use alluvium_core::meta::holds::Positions;
 use alluvium_core::meta::holds_codec::{decode_positions, encode_positions};
+use alluvium_core::view::View;
 use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
 use bytes::Bytes;
 use datafusion::logical_expr::LogicalPlan;
@@ -21,11 +26,13 @@ use super::codec::{Decoder, Encoder, Result, malformed, unknown};
 use crate::views::dataflow::inline::{HorizonView, ViewsRead};
 use crate::views::dataflow::measures::{Pairing, Replacement, Rewritten};
 use crate::views::dataflow::parts::{Part, Parts, Place, Reading};
-use crate::views::dataflow::{Optimized, optimize};
+use crate::views::dataflow::{Optimized, grouping_sets, optimize};
 use crate::views::fold::maintained_part::text;
 
-/// The generation from which a replacement is to inherit. It has the same options.
+/// The generation from which a replacement is to inherit. It has the same options, or else the
+/// same query and another `idle_after`.
 pub(crate) struct Predecessor<'a> {
+    pub view: &'a View,
     /// Its stored plan.
     pub stored: &'a [u8],
     /// The plan that it runs.
@@ -64,10 +71,52 @@ impl Planner<'_> {
         former_query: &LogicalPlan,
         predecessor: &Predecessor<'_>,
     ) -> Option<HeirPlan> {
-        let former_stored = &self.decode(predecessor.stored).ok()?;
-        if self.lower(former_stored).ok()?.fingerprint != predecessor.plan.fingerprint {
+        let former = Planner { options: &predecessor.view.definition.options, ..*self };
+        let mut stored = self.decode(predecessor.stored).ok()?;
+        if former.lower(&stored).ok()?.fingerprint != predecessor.plan.fingerprint {
             return None;
         }
+        stored.parts = stored.parts.filter(|parts| !parts.all.is_empty());
+        if former.options.idle_after == self.options.idle_after {
+            self.with_other_query(former_query, &stored, predecessor)
+        } else {
+            self.with_other_idle_after(stored, predecessor)
+        }
+    }
+
+    /// Returns the plan of the predecessor, with the mark that all its state is kept.
+    fn with_other_idle_after(
+        &self,
+        mut stored: Optimized,
+        predecessor: &Predecessor<'_>,
+    ) -> Option<HeirPlan> {
+        let (all, reading, texts) = match stored.parts.take() {
+            Some(Parts { all, reading, measures, .. }) => (all, reading, measures),
+            None => (Vec::new(), Reading::Result, Vec::new()),
+        };
+        let measures = texts.iter().enumerate().map(|(index, call)| Measure {
+            text: call.clone(),
+            source: Some(index),
+            is_late: false,
+        });
+        let measures = Vec::from_iter(measures);
+        let mut cut = Progress::default();
+        cut.marks.closed.since = predecessor.view.created_at;
+        let starts = Positions::new();
+        stored.parts = Some(Parts { all, kept: 0, reading, measures: texts, starts, cut });
+
+        let plan = self.lower(&stored).ok().filter(|plan| plan.heritage.is_some())?;
+        let bytes = self.store(stored, &plan).ok()?;
+        Some(HeirPlan { bytes, measures, lacks_session_ends: false, over_rows: None })
+    }
+
+    /// Tries each way in which the query can read the rows of the predecessor.
+    fn with_other_query(
+        &self,
+        former_query: &LogicalPlan,
+        former_stored: &Optimized,
+        predecessor: &Predecessor<'_>,
+    ) -> Option<HeirPlan> {
         let replacement = Replacement {
             state: self.state,
             options: self.options,
@@ -91,22 +140,42 @@ impl Planner<'_> {
         };
 
         // The groups come first, because they allow any query above them.
-        let numbers = 0..replacement.pairing.extensions.len();
-        let over_result = numbers.map(|number| replacement.over_result(parts.clone(), number));
-        let attempts = [replacement.over_groups(parts.clone())].into_iter().chain(over_result);
-        let heir = attempts.filter_map(Result::transpose).find_map(|rewritten| {
-            let composed =
-                rewritten.map_err(Into::into).and_then(|it| self.compose(&replacement, it));
-            let composed = composed.inspect_err(|error| {
-                tracing::debug!(%error, "the replacement of a view cannot inherit in this way");
-            });
-            composed.ok()
-        });
+        let mut numbers = 0..replacement.pairing.extensions.len();
+        let over_result =
+            |number| self.attempt(&replacement, replacement.over_result(parts.clone(), number));
+        let heir = self
+            .attempt(&replacement, replacement.over_groups(parts.clone()))
+            .or_else(|| self.over_groups_of_sets(&replacement, parts.clone()))
+            .or_else(|| numbers.find_map(over_result));
         heir.or_else(|| {
             let rewritten = replacement.over_rows(parts).ok()??;
             let over_rows = Some(rewritten.query.clone());
             Some(HeirPlan { over_rows, ..self.compose(&replacement, rewritten).ok()? })
         })
+    }
+
+    /// Reads the groups of the plain aggregates that compute the grouping sets, if there are any.
+    fn over_groups_of_sets(&self, replacement: &Replacement<'_>, parts: Parts) -> Option<HeirPlan> {
+        let own = grouping_sets::expand_all(self.query).ok().filter(|it| it.transformed)?;
+        let former = grouping_sets::expand_all(replacement.former_query).ok()?;
+        let (query, former_query) = (&own.data, &former.data);
+        let pairing = &Pairing::of(query, former_query).ok()?;
+        let expanded = Replacement { query, former_query, pairing, ..*replacement };
+        self.attempt(&expanded, expanded.over_groups(parts))
+    }
+
+    /// Composes the outcome of a rewrite, unless either fails.
+    fn attempt(
+        &self,
+        replacement: &Replacement<'_>,
+        rewritten: Result<Option<Rewritten>, SqlError>,
+    ) -> Option<HeirPlan> {
+        let rewritten = rewritten.transpose()?;
+        let composed = rewritten.map_err(Into::into).and_then(|it| self.compose(replacement, it));
+        let composed = composed.inspect_err(|error| {
+            tracing::debug!(%error, "the replacement of a view cannot inherit in this way");
+        });
+        composed.ok()
     }
 
     /// Adds the present version of each contained view that has gained columns.
@@ -202,8 +271,8 @@ impl Decoder<'_> {
     pub fn parts(&mut self) -> Result<Parts> {
         let all = self.list(Self::part)?;
         let kept = self.number()?;
-        if kept == 0 || all.len() < kept {
-            return Err(malformed("a plan keeps none of its parts, or more than it has"));
+        if all.len() < kept {
+            return Err(malformed("a plan keeps more parts than it has"));
         }
         let reading = match self.reader.text()? {
             "groups" => Reading::Groups(self.list(Self::place)?.into_iter().collect()),
