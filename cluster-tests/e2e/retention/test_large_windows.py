@@ -15,6 +15,11 @@ CALLS = {
 }
 
 
+def memory_kb(node: Node, field: str) -> int:
+    [found] = re.findall(rf"{field}:\s+(\d+)", Path(f"/proc/{node.process.pid}/status").read_text())
+    return int(found)
+
+
 class LargeWindows(unittest.TestCase):
     def assert_views(self, node: Node) -> None:
         for view, call in CALLS.items():
@@ -23,9 +28,7 @@ class LargeWindows(unittest.TestCase):
         self.assert_budget(node)
 
     def assert_budget(self, node: Node) -> None:
-        status = Path(f"/proc/{node.process.pid}/status").read_text()
-        [peak_kb] = re.findall(r"VmHWM:\s+(\d+)", status)
-        self.assertLess(int(peak_kb) / 1000, 1.5 * BUDGET_MB)
+        self.assertLess(memory_kb(node, "VmHWM") / 1000, 1.5 * BUDGET_MB)
 
     def test_an_early_row_changes_all_others_through_a_kill(self) -> None:
         with Node(f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=10m") as node:
@@ -49,6 +52,25 @@ class LargeWindows(unittest.TestCase):
             node.sql("INSERT INTO mail VALUES (0, repeat('b', 100000))")
             self.assertEqual(node.sql("SELECT min(n), count(*) FROM v"), [(100000, 2001)])
             self.assert_budget(node)
+
+    def test_several_windows_over_rows_of_three_megabytes(self) -> None:
+        expected = {
+            "count(DISTINCT body) OVER ()": [5] * 5,
+            "ascii(lag(body) OVER (ORDER BY id))": [None, 65, 66, 68, 69],
+            "ascii(min(body) OVER (ORDER BY id ROWS 3 PRECEDING))": [65, 65, 65, 65, 66],
+        }
+        node = self.enterContext(Node("--memory-bytes=512MiB", "--query-timeout=10m"))
+        node.sql("CREATE TABLE mail (id INT PRIMARY KEY, body TEXT)")
+        for view, call in enumerate(expected):
+            node.sql(f"CREATE MATERIALIZED VIEW v{view} AS SELECT id, {call} AS n FROM mail")
+        for letter in range(65, 71):
+            node.sql(f"INSERT INTO mail VALUES ({letter}, repeat(chr({letter}), 3000000))")
+        node.sql("DELETE FROM mail WHERE id = 67")
+        for view, values in enumerate(expected.values()):
+            self.assertEqual([n for (n,) in node.sql(f"SELECT n FROM v{view} ORDER BY id")], values)
+
+        # The budget does not cover the executable.
+        self.assertLess(memory_kb(node, "VmHWM") - memory_kb(node, "RssFile"), 512 * 1024)
 
     def test_the_distinct_values_of_a_frame_exceed_a_step(self) -> None:
         with Node(f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=10m") as node:

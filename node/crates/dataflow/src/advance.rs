@@ -250,7 +250,7 @@ impl Stepper<'_> {
         mut progress: Progress,
         size: &mut StepSize,
     ) -> Result<WriteGuard, SqlError> {
-        let mut permit = None;
+        let mut permit = self.dataflows.steps.for_spill(state.progress.as_ref(), None).await?;
         loop {
             state = Box::pin(self.single_step(state, work, progress, size)).await?;
             permit = self.dataflows.steps.for_spill(state.progress.as_ref(), permit).await?;

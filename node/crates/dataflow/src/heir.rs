@@ -158,7 +158,9 @@ impl Stepper<'_> {
         mut succession: Succession,
     ) -> Result<(WriteGuard, Progress), SqlError> {
         let mut size = StepSize::new(STEP_ENTRIES_MAX.min(self.dataflows.step_events_max));
+        let mut spill = None;
         while !succession.is_finished() {
+            spill = self.dataflows.steps.for_spill(Some(&succession.progress), spill).await?;
             let kind = if size.is_smallest { StepKind::Oversized } else { StepKind::View };
             let permit = self.dataflows.steps.acquire(kind).await?;
             let count = if succession.takes_entries() { size.events_max } else { 0 };

@@ -101,7 +101,7 @@ impl StepPermits {
         progress: Option<&Progress>,
         held: SpillPermit,
     ) -> Result<SpillPermit, SqlError> {
-        let Some(progress) = progress.filter(|it| it.spills.is_large()) else { return Ok(None) };
+        let Some(progress) = progress.filter(|it| it.has_large_spill()) else { return Ok(None) };
         if let Some(permit) = held.or_else(|| Arc::clone(&self.spills).try_acquire_owned().ok()) {
             return Ok(Some(permit));
         }

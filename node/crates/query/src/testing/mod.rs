@@ -84,6 +84,8 @@ pub struct MemHost {
     /// The rounds of shards, of which none is ever settled.
     runs: watch::Sender<Arc<Runs>>,
     fold_pause: Mutex<Option<Arc<Barrier>>>,
+    /// The cluster version, unless it is the newest.
+    pub older_version: Mutex<Option<u32>>,
 }
 
 #[derive(Debug, Default)]
@@ -167,6 +169,7 @@ impl MemHost {
             stores,
             dir: dir.into(),
             heirs: Mutex::default(),
+            older_version: Mutex::default(),
             streams: Arc::default(),
             compiler: OnceLock::new(),
             nodes: OnceLock::new(),
@@ -570,6 +573,10 @@ impl CatalogHost for MemHost {
 
 #[async_trait]
 impl ViewHost for MemHost {
+    fn cluster_version(&self) -> u32 {
+        self.older_version.lock().unwrap_or(alluvium_core::meta::version::NEWEST_VERSION)
+    }
+
     fn dataflows(&self) -> Option<Arc<Dataflows>> {
         Some(Arc::clone(&self.dataflows.lock()))
     }

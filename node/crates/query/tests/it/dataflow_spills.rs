@@ -242,11 +242,12 @@ async fn a_frame_beyond_the_limit_is_quarantined_whatever_the_memory() {
 #[tokio::test]
 async fn a_view_of_an_older_cluster_version_keeps_its_larger_frames() {
     let world = World::new();
-    world.host.disable_transactions();
+    *world.host.older_version.lock() = Some(10);
     let script = "CREATE STREAM s (t INT, body TEXT);
         CREATE MATERIALIZED VIEW v AS
         SELECT t, cardinality(array_agg(body) OVER (ORDER BY t)) FROM s";
     world.script(script).await;
+    *world.host.older_version.lock() = None;
     for time in 1..=3 {
         world.csv(&format!("INSERT INTO s VALUES ({time}, repeat('x', 3000000))")).await;
     }

@@ -74,6 +74,12 @@ pub enum StepError {
     /// The copies of a row, or the rows of a group, do not fit into 64 bits.
     #[error("a join gives 2^63 rows or more; add a condition to the join")]
     TooManyCopies,
+    /// A view from before cluster version 11 has a frame that only a larger node can hold.
+    #[error(
+        "the values of a window frame need too much memory; raise memory_bytes, or create the \
+         view again, which quarantines such rows"
+    )]
+    FrameTooLarge,
     /// [`Limits::stop`] was set.
     #[error("the view was stopped")]
     Stopped,
@@ -149,6 +155,11 @@ impl<'a> Context<'a> {
     /// Returns the memory for the cache of a window function that has spilled.
     pub fn cache_bytes(&self) -> usize {
         PARTITION_SHARE * self.partition_bytes()
+    }
+
+    /// See [`Limits::bytes_max`].
+    pub fn step_bytes(&self) -> usize {
+        self.limits.bytes_max
     }
 
     /// Returns the memory that may still be spent.

@@ -63,8 +63,8 @@ pub(super) struct Builder<'a> {
     /// every node during an upgrade, so they use no operator whose state or results have changed
     /// since.
     pub has_shards: bool,
-    /// The option of that name, which only the views from cluster version 11 on have.
-    pub divides_windows: bool,
+    /// See [`super::is_new_view`].
+    pub is_new_view: bool,
     pub bounds: Bounds,
     pub horizons: Horizons,
     /// The [parts](super::parts) that have been lowered, by name.
@@ -90,7 +90,7 @@ impl<'a> Builder<'a> {
             lowered,
             description,
             has_shards,
-            divides_windows: false,
+            is_new_view: false,
             bounds,
             horizons,
             parts: HashMap::new(),

@@ -171,6 +171,11 @@ fn optimize(
     Ok(timers::separate(plan)?)
 }
 
+/// Returns false for a view from before cluster version 11, whose operators must stay as they are.
+fn is_new_view(options: &ViewOptions) -> bool {
+    options.divides_windows
+}
+
 /// Returns the empty graph of a view.
 fn builder_for<'a>(
     state: &'a SessionState,
@@ -179,7 +184,7 @@ fn builder_for<'a>(
 ) -> Builder<'a> {
     let has_shards = options.has_filtered_shards();
     let mut builder = Builder { has_shards, ..Builder::new(state) };
-    builder.divides_windows = options.divides_windows;
+    builder.is_new_view = is_new_view(options);
     builder.horizons.views.clone_from(&views.with_horizon);
     builder.mirrored.clone_from(&views.mirrored);
     builder.bounds.delays = horizon::delays_of(options);

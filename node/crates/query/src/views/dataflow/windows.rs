@@ -66,7 +66,7 @@ struct OverPartition {
     chooses: bool,
     /// True if its accumulator grows with the frame.
     keeps_values: bool,
-    /// The limit of those values, which they lack only in a shard of cluster version 10.
+    /// The limit of those values.
     limit: Option<FrameLimit>,
     is_revised: bool,
     /// For an exact total with `DISTINCT`, the function without that.
@@ -272,8 +272,7 @@ impl Builder<'_> {
             filter: filter.map(|it| Physical::new(self.state, it, columns)).transpose()?,
             chooses: CHOOSING.contains(&call.fun.name()),
             keeps_values: keeps_values(call, columns),
-            limit: (!self.has_shards && keeps_values(call, columns))
-                .then(|| FrameLimit::of(call, self.divides_windows)),
+            limit: keeps_values(call, columns).then(|| FrameLimit::of(call, self.is_new_view)),
             is_revised: !self.has_shards && is_revised(call, columns),
             without_distinct: has_plain.then(|| compile(&plain.into())).transpose()?,
             call: call.clone(),

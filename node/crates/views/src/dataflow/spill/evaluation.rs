@@ -170,7 +170,7 @@ impl Comparison {
         Ok(Some(pair))
     }
 
-    /// See [`super::Spills::is_large`].
+    /// Returns true if it keeps megabytes.
     pub fn is_large(&self) -> bool {
         self.versions.iter().any(|version| version.pages.is_large)
     }

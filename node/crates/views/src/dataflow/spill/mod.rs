@@ -57,6 +57,8 @@ pub struct Spills {
     collecting: BTreeSet<u16>,
     /// The first step that goes on from this progress takes it.
     comparison: Option<Arc<Mutex<Option<Comparison>>>>,
+    /// See [`Progress::has_large_spill`]. It stays set when the comparison is released.
+    is_large: bool,
 }
 
 /// One step of a spill.
@@ -78,6 +80,12 @@ impl Progress {
         self.deferred.is_subset(&self.spills.collecting)
     }
 
+    /// Returns true if a spill needs megabytes between steps: large rows, or many values.
+    #[must_use]
+    pub fn has_large_spill(&self) -> bool {
+        self.spills.is_large && !self.takes_input()
+    }
+
     /// Returns the node whose deferred work goes first. One that collects waits for its inputs.
     pub(super) fn next_resumed(&self) -> Option<u16> {
         let operators = || self.deferred.iter().filter(|node| **node != SWEEP);
@@ -87,13 +95,7 @@ impl Progress {
 }
 
 impl Spills {
-    /// Returns true if they keep megabytes: large rows, or many values of a frame.
-    #[must_use]
-    pub fn is_large(&self) -> bool {
-        self.comparison.iter().any(|kept| kept.lock().as_ref().is_some_and(Comparison::is_large))
-    }
-
-    /// Frees that memory. The next step evaluates its span up to the bookmark again.
+    /// Frees their memory. The next step evaluates its span up to the bookmark again.
     pub fn release(&self) {
         if let Some(kept) = &self.comparison {
             *kept.lock() = None;
@@ -167,6 +169,7 @@ impl Window {
         };
 
         let Slice { bookmark, comparison, .. } = slice;
+        spills.is_large = comparison.as_ref().is_some_and(Comparison::is_large);
         spills.comparison = comparison.map(|kept| Arc::new(Mutex::new(Some(kept))));
         deferred.set_position((!bookmark.is_finished()).then(|| bookmark.encode()))?;
         Ok(output)
@@ -238,7 +241,13 @@ impl Slice<'_, '_, '_> {
                 self.comparison = Some(comparison);
                 None
             }
-            Ok(comparison) => comparison.first_beyond_bound(),
+            Ok(comparison) => {
+                // The step ends with a large span, so that one of another view gets its turn.
+                if comparison.is_large() {
+                    self.bytes_left = 0;
+                }
+                comparison.first_beyond_bound()
+            }
         };
         for (version, block) in blocks.iter_mut().enumerate() {
             self.work.append(version, &mut self.bookmark.blocks[version], block);

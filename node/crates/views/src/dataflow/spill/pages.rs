@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::{Array, ArrayRef, RecordBatch};
 
 use super::bookmark::Span;
 use super::work::scan_changes;
@@ -34,6 +34,10 @@ const LARGE_ROW_BYTES: usize = 128 << 10;
 
 /// The memory from which the state of a function makes an evaluation large.
 const LARGE_STATE_BYTES: usize = 1 << 20;
+
+/// The memory of the values that a reader computes at once, and the rows with which it begins.
+const COMPUTED_BYTES: usize = 512 << 10;
+const FIRST_COMPUTED_ROWS: usize = 16;
 
 /// The reason for which a window function has no value for a row.
 #[derive(Debug, thiserror::Error)]
@@ -104,6 +108,8 @@ pub struct ColumnReader {
     /// The positions of `columns`.
     evaluated: Range<u64>,
     columns: Vec<ArrayRef>,
+    /// The most rows to evaluate at once, because values can be far larger than their rows.
+    rows_max: usize,
 }
 
 impl<'a> Source<'a> {
@@ -214,6 +220,12 @@ impl PartitionRows<'_> {
         self.source.context.cache_bytes()
     }
 
+    /// Returns the memory of the step.
+    #[must_use]
+    pub fn step_bytes(&self) -> usize {
+        self.source.context.step_bytes()
+    }
+
     /// Reports the memory that a function keeps from one row to the next.
     pub fn note_state(&mut self, bytes: usize) {
         self.pages.is_large |= LARGE_STATE_BYTES <= bytes;
@@ -276,7 +288,13 @@ impl ColumnReader {
     /// Creates a reader before the first row.
     #[must_use]
     pub fn new(expressions: Vec<Arc<dyn Evaluate>>) -> ColumnReader {
-        ColumnReader { expressions, page: None, evaluated: 0..0, columns: Vec::new() }
+        ColumnReader {
+            expressions,
+            page: None,
+            evaluated: 0..0,
+            columns: Vec::new(),
+            rows_max: FIRST_COMPUTED_ROWS,
+        }
     }
 
     /// Returns a position, or the number of rows if that is less.
@@ -308,7 +326,7 @@ impl ColumnReader {
             }
 
             // Evaluate the rest of the page, or else a part that ends before the first failure.
-            let mut count = (page.end() - position) as usize;
+            let mut count = self.rows_max.min((page.end() - position) as usize);
             self.columns = loop {
                 let part = page.rows.slice((position - page.start) as usize, count);
                 match self.expressions.iter().map(|it| it.evaluate(&part)).collect() {
@@ -318,6 +336,9 @@ impl ColumnReader {
                 }
             };
             self.evaluated = position..position + count as u64;
+            let bytes: usize = self.columns.iter().map(Array::get_array_memory_size).sum();
+            self.rows_max = (count * COMPUTED_BYTES).div_ceil(bytes.max(1));
+            rows.note_state(bytes);
         }
         Ok(Some((&self.columns, (position - self.evaluated.start) as usize)))
     }

@@ -42,7 +42,7 @@ impl Builder<'_> {
         columns: &DFSchema,
     ) -> Result<Option<RunningTotals>, SqlError> {
         // Ranks by themselves have their own operator, which a filter can bound.
-        let takes_ranks = self.divides_windows && exprs.iter().any(|expr| rank_of(expr).is_none());
+        let takes_ranks = self.is_new_view && exprs.iter().any(|expr| rank_of(expr).is_none());
         let mut functions: Vec<Box<dyn RunningTotal>> = Vec::new();
         for expr in exprs {
             if takes_ranks && function_of(expr).is_some_and(|call| is_running_rank(call, columns)) {

@@ -95,7 +95,8 @@ impl Aggregate {
             bounds: FrameBounds::new(function),
             held: FrameRows::new(function, function.without_distinct.is_some()),
             size: function.limit.clone().map(|limit| FrameSize::new(function, limit)),
-            skips_gaps: aggregate.fun().inner().is::<Reproducible>(),
+            skips_gaps: aggregate.fun().inner().is::<Reproducible>()
+                || (function.keeps_values && matches!(aggregate.fun().name(), "min" | "max")),
             frame: 0..0,
             value: Ok(empty.clone()),
             empty,

@@ -50,7 +50,13 @@ impl Occurrences {
                 Movement::Entering => before + 1,
                 Movement::Leaving => before - 1,
             };
-            before == 0 || *count == 0
+            let has_left = *count == 0;
+            if has_left && !self.is_partial {
+                let key = key_of(value.data());
+                self.counts.remove(&*key);
+                self.bytes -= ENTRY_BYTES + key.len();
+            }
+            before == 0 || has_left
         });
         let changes = Vec::from_iter(changes);
         rows.note_state(self.bytes);

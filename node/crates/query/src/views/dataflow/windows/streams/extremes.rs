@@ -115,7 +115,7 @@ impl Queue {
             if self.runs.back().is_some_and(|(last, _)| *last == run) {
                 continue;
             }
-            self.is_truncated |= rows.cache_bytes() < self.bytes;
+            self.is_truncated |= rows.cache_bytes() / 2 < self.bytes;
             if !self.is_truncated {
                 self.bytes += value.size();
                 self.runs.push_back((run, value));

@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use alluvium_views::dataflow::{PartitionRows, StreamError};
+use alluvium_views::dataflow::{PartitionRows, StepError, StreamError};
 use alluvium_views::fold::{Evaluate, EvaluateError};
 use arrow::array::{ArrayRef, RecordBatch};
 use datafusion::logical_expr::expr::WindowFunction;
@@ -26,6 +26,9 @@ const NUMBERS_BYTES: usize = 8;
 /// that a row counted towards it. A view of that time thus keeps every row that it could show.
 const FORMER_MIB_MAX: usize = 1_024;
 const FORMER_ROW_BYTES: usize = 88;
+
+/// The steps whose memory such a frame may take. With more, the view did not fit on its node.
+const FORMER_STEPS_MAX: usize = 4;
 
 /// The limit of one function.
 #[derive(Clone, Debug)]
@@ -74,7 +77,14 @@ impl FrameSize {
             self.bytes -= self.limit.bytes_of(&columns)?;
         }
         rows.note_state(self.bytes);
-        Ok(self.limit.check(self.bytes)?)
+        self.limit.check(self.bytes)?;
+
+        let overhead = (frame.end - frame.start) as usize * self.limit.row_bytes;
+        let bytes_max = rows.step_bytes().saturating_mul(FORMER_STEPS_MAX).max(FRAME_MIB_MAX << 20);
+        if bytes_max < self.bytes.saturating_sub(overhead) {
+            return Err(StepError::FrameTooLarge.into());
+        }
+        Ok(())
     }
 }
 
