@@ -119,9 +119,7 @@ pub(crate) async fn plan(
             || dataflow.graph.has_horizon();
 
         // Which rows are final must not depend on how far a copy happens to be.
-        let reads_horizon = [ErasureEffect::Final, ErasureEffect::Neighbours]
-            .iter()
-            .any(|kind| effect.plan.effects.contains(kind));
+        let reads_horizon = effect.plan.effects.contains(&ErasureEffect::Neighbours);
         if reads_horizon || (leaves_trace && !found.is_empty()) {
             if !dataflow.has_stages() {
                 Box::pin(catch_up(context, view, &dataflow)).await?;
