@@ -21,7 +21,7 @@ use super::feed::{Backlog, Feed, Joining};
 use super::fork::Fork;
 use super::hot::{Caches, Ticket};
 use super::input_reads::Aim;
-use super::permits::{SHARED_PERMITS, StepPermits};
+use super::permits::{SHARED_PERMITS_MIN, StepPermits};
 use super::plan::DataflowPlan;
 use super::ranges::Pins;
 use super::rates::{Rates, Timer};
@@ -174,12 +174,12 @@ impl Dataflows {
     /// Creates the set, whose steps get four fifths of `memory_bytes` and subscribers the rest.
     #[must_use]
     pub fn new(stores: Arc<dyn StateStores>, memory_bytes: usize) -> Dataflows {
-        let step_bytes_max = (memory_bytes / 5 * 4 / SHARED_PERMITS).min(STEP_BYTES_MAX);
+        let step_bytes_max = (memory_bytes / 5 * 4 / SHARED_PERMITS_MIN).min(STEP_BYTES_MAX);
         Dataflows {
             stores,
             copies: Mutex::default(),
             new_companion: Notify::new(),
-            steps: StepPermits::new(step_bytes_max),
+            steps: StepPermits::new(step_bytes_max, 1),
             caches: Caches::new(0),
             step_bytes_max,
             backlog: Backlog::new(memory_bytes / 5),
@@ -196,6 +196,12 @@ impl Dataflows {
             sweep_mutant: None,
             clock: None,
         }
+    }
+
+    /// Runs steps of views on this many cores, as far as the memory allows.
+    #[must_use]
+    pub fn with_cores(self, cores: usize) -> Dataflows {
+        Dataflows { steps: StepPermits::new(self.step_bytes_max, cores), ..self }
     }
 
     /// Keeps hot state in this much further memory between steps.

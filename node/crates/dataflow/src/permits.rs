@@ -1,7 +1,7 @@
 //! Divides the memory for steps, so that writes to tables do not wait for views.
 //!
-//! The budget is twice the largest step. It consists of two shared permits of three quarters of
-//! that step, and two permits of one quarter for tables: one for small steps and one for backlogs.
+//! The budget is twice the largest step. Tables have two permits of a quarter of that step: one for
+//! small steps and one for backlogs. The rest is divided into shared permits, one for each core.
 //!
 //! A window that spills keeps its evaluation in memory between steps. If that is large, it needs a
 //! [`SpillPermit`], so that this memory does not grow with the number of views.
@@ -12,11 +12,14 @@ use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The number of permits that any step may take.
-pub(crate) const SHARED_PERMITS: usize = 2;
+/// The fewest and the most permits that any step may take.
+pub(crate) const SHARED_PERMITS_MIN: usize = 2;
+const SHARED_PERMITS_MAX: usize = 12;
 
-/// The number of steps that can run at once.
-pub(crate) const PERMITS: usize = SHARED_PERMITS + 2;
+/// A further core gets a permit only if each then has this much memory.
+const SHARED_BYTES_MIN: usize = 32 << 20;
+
+const TABLE_PERMITS: usize = 2;
 
 /// A node has one permit for large spills, and another for each this many bytes of a step.
 const STEP_BYTES_PER_SPILL: usize = 64 << 20;
@@ -42,6 +45,8 @@ pub struct StepPermits {
     bulk: Arc<Semaphore>,
     spills: Arc<Semaphore>,
     step_bytes_max: usize,
+    shared_count: usize,
+    shared_bytes: usize,
 }
 
 /// The right to run one step.
@@ -58,14 +63,24 @@ pub(crate) type SpillPermit = Option<OwnedSemaphorePermit>;
 impl StepPermits {
     /// Creates the permits for steps of up to `step_bytes_max`.
     #[must_use]
-    pub fn new(step_bytes_max: usize) -> StepPermits {
+    pub fn new(step_bytes_max: usize, cores: usize) -> StepPermits {
+        let bytes = SHARED_PERMITS_MIN * (step_bytes_max - step_bytes_max / 4);
+        let shared_count =
+            cores.min(bytes / SHARED_BYTES_MIN).clamp(SHARED_PERMITS_MIN, SHARED_PERMITS_MAX);
         StepPermits {
-            shared: Arc::new(Semaphore::new(SHARED_PERMITS)),
+            shared: Arc::new(Semaphore::new(shared_count)),
             small: Arc::new(Semaphore::new(1)),
             bulk: Arc::new(Semaphore::new(1)),
             spills: Arc::new(Semaphore::new(1 + step_bytes_max / STEP_BYTES_PER_SPILL)),
             step_bytes_max,
+            shared_count,
+            shared_bytes: bytes / shared_count,
         }
+    }
+
+    /// Returns the number of steps that can run at once.
+    pub(crate) fn count(&self) -> usize {
+        self.shared_count + TABLE_PERMITS
     }
 
     /// Waits for a permit.
@@ -74,7 +89,7 @@ impl StepPermits {
     /// Fails once the node is stopping.
     pub async fn acquire(&self, kind: StepKind) -> Result<StepPermit, SqlError> {
         let quarter = self.step_bytes_max / 4;
-        let shared = take(&self.shared, self.step_bytes_max - quarter);
+        let shared = take(&self.shared, self.shared_bytes);
         let reserved = match kind {
             StepKind::View => return shared.await,
             StepKind::SmallTable => &self.small,

@@ -246,7 +246,11 @@ impl State {
         let was_inheriting = self.progress.as_ref().is_some_and(|it| it.inherited.is_some());
         let is_first =
             progress.usage.is_empty() || (was_inheriting && progress.inherited.is_none());
-        let mut loan = if self.is_fork() { None } else { dataflows.caches.lend(&mut self.cache) };
+        let mut loan = if self.is_fork() {
+            None
+        } else {
+            dataflows.caches.lend(&mut self.cache, dataflows.steps.count())
+        };
         let Stepped { mut writes, mut lent, changes, is_dropping, emitted } = match &mut loan {
             Some(loan) => {
                 let cached = loan.cache.over(&*self.store, &progress)?;

@@ -17,7 +17,6 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 
 use self::cache::Cache;
-use crate::permits::PERMITS;
 
 /// The caches of one node.
 #[derive(Debug)]
@@ -54,9 +53,9 @@ impl Caches {
     }
 
     /// Returns the cache of a ticket, or else an empty one, and renews the ticket.
-    pub fn lend(&self, ticket: &mut Option<Ticket>) -> Option<Loan<'_>> {
-        // The caches of all steps that can run at once must fit together.
-        let share = self.bytes_max / PERMITS;
+    pub fn lend(&self, ticket: &mut Option<Ticket>, steps: usize) -> Option<Loan<'_>> {
+        // The caches of all `steps` that can run at once must fit together.
+        let share = self.bytes_max / steps;
         if share == 0 {
             return None;
         }
