@@ -401,6 +401,7 @@ impl Base {
         validation::deterministic(&plan, &task.definition.dialect)?;
         let as_dataflow = || self.dataflow(&state, &plan, reads.clone(), task);
         let emits_final = task.definition.options.emit_final_after.is_some();
+        let needs_window = emits_final || task.definition.options.retention.is_some();
         match analysis::shape(&plan)? {
             _ if task.definition.options.dataflow || clock::is_read_by(&plan)? => as_dataflow(),
             _ if task.definition.options.final_after.is_some() => as_dataflow(),
@@ -413,7 +414,7 @@ impl Base {
                     // A dataflow may do what a fold cannot, such as a subquery below the aggregate.
                     // It also knows more kinds of windows.
                     Err(error)
-                        if (error.kind() == ErrorKind::Unsupported || emits_final)
+                        if (error.kind() == ErrorKind::Unsupported || needs_window)
                             && task.definition.folds.is_none() =>
                     {
                         as_dataflow().or(Err(error))

@@ -12,6 +12,7 @@ mod create_stream;
 mod dataflow_audit;
 mod dataflow_bands;
 mod dataflow_cache;
+mod dataflow_calendar;
 mod dataflow_erasure;
 mod dataflow_freeing;
 mod dataflow_properties;

@@ -7,11 +7,12 @@
 use std::ops::{ControlFlow, Range};
 
 use alluvium_core::time::Time;
-use arrow::array::{ArrayRef, AsArray, RecordBatch};
-use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
 use super::band::{SPAN_BYTES, Span};
+use super::calendar::{Period, lag_text, time_at};
 use super::changes::{Changes, canonical};
 use super::codec::{KeyCodec, SortKey, ascending};
 use super::context::StepError;
@@ -35,6 +36,8 @@ pub struct Lifetime {
     end: End,
     /// An entry is due this many microseconds after its end.
     lag: i64,
+    /// Set if the end is the start of such a window.
+    pub period: Option<Period>,
     /// For a window that is freed row by row, the lag of the time by which it is sorted.
     pub(super) order_lag: Option<i64>,
 }
@@ -83,6 +86,7 @@ impl Lifetime {
             keys: KeyCodec::new(schema, ascending(keys))?,
             end,
             lag,
+            period: None,
             order_lag: None,
         })
     }
@@ -102,7 +106,15 @@ impl Lifetime {
         let mut keys = ascending(partition);
         keys.push(time);
         let keys = KeyCodec::new(schema, keys)?;
-        Ok(Lifetime { node, rows_of, keys, end: End::Order(time.0), lag, order_lag: Some(lag) })
+        Ok(Lifetime {
+            node,
+            rows_of,
+            keys,
+            end: End::Order(time.0),
+            lag,
+            period: None,
+            order_lag: Some(lag),
+        })
     }
 
     /// Frees each row of a window `gap` microseconds after its own time, instead of when it is
@@ -132,7 +144,8 @@ impl Lifetime {
             End::Match(column) => format!("match {column}"),
         };
         let keys = keys_text(&self.keys.keys);
-        format!("|free {} by {keys} of {} at {end} {}", self.node, self.rows_of, self.lag)
+        let lag = lag_text(self.lag, self.period);
+        format!("|free {} by {keys} of {} at {end} {lag}", self.node, self.rows_of)
     }
 
     pub(super) fn side(&self) -> Option<usize> {
@@ -215,10 +228,12 @@ impl Lifetime {
 
     /// Returns the end of each row, and the span that follows its key in a band join.
     fn ends(&self, graph: &Graph, rows: &RecordBatch) -> Vec<Option<(i64, Option<Span>)>> {
-        let times = |column: usize| rows.column(column).as_primitive::<TimestampMicrosecondType>();
+        let times = |column: usize| {
+            (0..rows.num_rows()).map(move |row| time_at(rows.column(column), row, self.period))
+        };
         match self.end {
             End::Column(column) | End::Order(column) | End::JoinKey { column, .. } => {
-                times(column).iter().map(|time| Some((time?, None))).collect()
+                times(column).map(|time| Some((time?, None))).collect()
             }
             End::Span { side } => {
                 let end = |span: Span| (span.high.cast_signed() ^ i64::MIN, Some(span));
@@ -226,7 +241,7 @@ impl Lifetime {
             }
             End::Match(column) => {
                 // A pair begins with the columns of its left row.
-                let pairs = times(column).iter().zip(self.spans(graph, 0, rows));
+                let pairs = times(column).zip(self.spans(graph, 0, rows));
                 pairs.map(|(time, span)| Some((time?, Some(span?)))).collect()
             }
         }

@@ -44,6 +44,7 @@
 
 mod added_columns;
 mod band;
+mod calendar;
 mod calls;
 mod candidates;
 mod changes;
@@ -122,6 +123,7 @@ mod window;
 
 pub use self::added_columns::AddedColumn;
 pub use self::band::{Band, BandLimit};
+pub use self::calendar::{DAY_MICROS, Period};
 pub use self::calls::Call;
 pub use self::changes::{Changes, canonical, conform, nullable};
 pub use self::codec::SortKey;

@@ -5,10 +5,11 @@
 //! none, so the lags also hold for the operators after an outlet.
 
 use alluvium_core::time::Time;
-use arrow::array::{Array, AsArray, RecordBatch};
-use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
+use super::calendar::{Period, lag_text, time_at};
 use super::changes::Changes;
 use super::codec::RowCodec;
 use super::graph::NodeId;
@@ -22,6 +23,8 @@ pub struct RowTime {
     pub columns: Vec<usize>,
     /// In microseconds.
     pub lag: i64,
+    /// Set if the time is the start of such a window.
+    pub period: Option<Period>,
 }
 
 /// What an outlet does with the rows of its node.
@@ -47,8 +50,7 @@ impl RowTime {
     /// Returns the time after which a row is final by this time, unless it is null.
     fn end(&self, rows: &RecordBatch, row: usize) -> Option<i64> {
         let mut columns = self.columns.iter().map(|column| rows.column(*column));
-        let times = columns.find(|times| times.is_valid(row))?;
-        Some(times.as_primitive::<TimestampMicrosecondType>().value(row).saturating_add(self.lag))
+        Some(columns.find_map(|times| time_at(times, row, self.period))?.saturating_add(self.lag))
     }
 }
 
@@ -68,7 +70,10 @@ impl Outlet {
 
     /// See [`super::Graph::description`].
     pub(super) fn description(&self) -> String {
-        let times = self.times.iter().map(|time| format!("{} {}", list(&time.columns), time.lag));
+        let times = self
+            .times
+            .iter()
+            .map(|time| format!("{} {}", list(&time.columns), lag_text(time.lag, time.period)));
         let retention = self.rule.retention.map_or("none".to_owned(), |it| it.to_string());
         format!("|outlet {} {} {} {retention}", self.node, list(times), self.rule.holds)
     }

@@ -145,7 +145,7 @@ fn schedules_keep_their_stored_form() {
     let schema = rows.schema();
     let node = usize::from(NODE);
     let lifetime = |end, lag| Lifetime::new(node, node, &schema, vec![0], end, lag).unwrap();
-    let time = RowTime { columns: vec![1], lag: 3 };
+    let time = RowTime { columns: vec![1], lag: 3, period: None };
     let rule = OutletRule { holds: true, retention: Some(1) };
     let expiry = Expiry {
         lifetimes: vec![

@@ -13,14 +13,15 @@
 use alluvium_dataflow::bound::StateBound;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
-    Bound, Comparison, Delays, End, Lifetime, Node, NodeId, Operator, RowTime, UnpairedRows,
+    Bound, Comparison, Delays, End, Lifetime, Node, NodeId, Operator, Period, RowTime, UnpairedRows,
 };
 use datafusion::common::DFSchema;
-use datafusion::logical_expr::{Expr, Join};
+use datafusion::logical_expr::{Expr, ExprSchemable, Join};
 
 use super::as_of::AsOf;
 use super::bands::closed_spans;
 use super::builder::{Edge, column_of, unstorable};
+use super::calendar::{is_time_or_date, period_of};
 use super::lags::{Lags, is_time, lag_of, shift_of};
 use super::row_times::coalesced_after_join;
 
@@ -35,6 +36,8 @@ pub(super) struct Bounds {
 
 pub(super) struct NodeBounds {
     pub lags: Lags,
+    /// For each column, the period by which its lag is corrected.
+    pub periods: Vec<Option<Period>>,
     /// The times that consist of several columns.
     pub coalesced: Vec<RowTime>,
     /// True if its rows never change after the first step.
@@ -84,6 +87,12 @@ impl Bounds {
             }
             _ => vec![None; columns.len()],
         };
+        let keeps_periods = matches!(node.operator, Operator::Filter(_) | Operator::Union);
+        let period = |column: usize| {
+            let mut all = inputs.iter().map(|input| input.periods.get(column).copied().flatten());
+            all.next()?.filter(|first| keeps_periods && all.all(|other| other == Some(*first)))
+        };
+        let periods = (0..node.schema.fields().len()).map(period).collect();
         let is_finite = match &node.operator {
             Operator::Source(_) => false,
             Operator::Upsert(_) | Operator::Input | Operator::Fold(_) => true,
@@ -100,6 +109,7 @@ impl Bounds {
                 && inputs.iter().all(|input| input.is_constant);
         self.nodes.push(NodeBounds {
             lags,
+            periods,
             coalesced,
             is_constant,
             is_finite,
@@ -113,6 +123,9 @@ impl Bounds {
         let known = &self.nodes[input.node].lags;
         let lags: Lags = exprs.iter().map(|expr| lag_of(expr, columns, known)).collect();
         self.nodes[output.node].lags = lags;
+        let known = &self.nodes[input.node].periods;
+        let periods = Vec::from_iter(exprs.iter().map(|expr| period_of(expr, columns, known)));
+        self.nodes[output.node].periods = periods;
         self.project_coalesced(output, input, exprs, columns);
 
         let keys = &self.nodes[input.node].as_of_keys;
@@ -239,6 +252,9 @@ impl Bounds {
         }
         lags.resize(output.schema.fields().len(), None);
         self.nodes[output.node].lags = lags;
+        if shows_pairs {
+            self.join_periods(output, sides);
+        }
         self.nodes[output.node].coalesced = coalesced_after_join(sides, shows_pairs, times);
         if is_bounded {
             self.mark_freed(output.node);
@@ -260,7 +276,7 @@ impl Bounds {
         let mut reaches = Vec::new();
         for (key, &column) in own.key_columns.iter().enumerate() {
             if let Some(lag) = self.nodes[other.edge.node].lags[other.key_columns[key]]
-                && is_time(own.edge.schema.field(column).data_type())
+                && is_time_or_date(own.edge.schema.field(column).data_type())
             {
                 let end = End::JoinKey { side, column };
                 reaches.push(Reach { value: &own.key_exprs[key], end, lag });
@@ -268,6 +284,7 @@ impl Bounds {
         }
         // Spans overlap only if the high end of this one reaches the low end of the other.
         if let Some(spans) = spans
+            && spans[side][1].get_type(own.columns).is_ok_and(|it| is_time(&it))
             && let Some(lag) = other_lag(spans[1 - side][0])
         {
             reaches.push(Reach { value: spans[side][1], end: End::Span { side }, lag });
@@ -317,6 +334,7 @@ impl Bounds {
     ) -> Result<(), SqlError> {
         for &key in keys.iter().filter(|key| **key < shown) {
             self.nodes[output.node].lags[key] = self.nodes[input.node].lags[key];
+            self.nodes[output.node].periods[key] = self.nodes[input.node].periods[key];
         }
         let Some((lag, column)) = self.least_lag(input, &keys) else { return Ok(()) };
         self.free(output.node, input, keys, End::Column(column), lag)?;
@@ -326,7 +344,8 @@ impl Bounds {
 
     /// Returns the least lag of a time among some columns, and its column.
     pub fn least_lag(&self, edge: &Edge, columns: &[usize]) -> Option<(i64, usize)> {
-        let times = columns.iter().filter(|it| is_time(edge.schema.field(**it).data_type()));
+        let times =
+            columns.iter().filter(|it| is_time_or_date(edge.schema.field(**it).data_type()));
         times.filter_map(|column| Some((self.nodes[edge.node].lags[*column]?, *column))).min()
     }
 
@@ -349,7 +368,11 @@ impl Bounds {
     ) -> Result<(), SqlError> {
         if self.delays.is_some() {
             let lifetime = Lifetime::new(node, rows.node, &rows.schema, keys, end, lag);
-            self.lifetimes.push(lifetime.map_err(unstorable)?);
+            let mut lifetime = lifetime.map_err(unstorable)?;
+            if let End::Column(column) = end {
+                lifetime.period = self.nodes[rows.node].periods[column];
+            }
+            self.lifetimes.push(lifetime);
         }
         Ok(())
     }

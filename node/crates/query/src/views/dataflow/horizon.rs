@@ -22,6 +22,7 @@ use datafusion::common::DFSchema;
 use datafusion::logical_expr::Expr;
 
 use super::builder::{Builder, Edge, unstorable};
+use super::calendar::is_time_or_date;
 use super::inline::HorizonView;
 use super::lags::is_time;
 
@@ -126,7 +127,8 @@ impl Builder<'_> {
 
         // An outlet does not look at lists of times, and may hold a row beyond their lag.
         let lags = self.bounds.nodes[edge.node].lags.iter_mut().zip(fields);
-        lags.filter(|(_, field)| !is_time(field.data_type())).for_each(|(lag, _)| *lag = None);
+        lags.filter(|(_, field)| !is_time_or_date(field.data_type()))
+            .for_each(|(lag, _)| *lag = None);
         Ok(edge)
     }
 

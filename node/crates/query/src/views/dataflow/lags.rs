@@ -7,11 +7,12 @@
 use alluvium_formats::columns::UTC;
 use alluvium_functions::hop_starts::hop_of;
 use alluvium_functions::window::tumble_of;
+use alluvium_views::dataflow::DAY_MICROS;
 use arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::{DFSchema, ScalarValue};
-use datafusion::logical_expr::{BinaryExpr, Expr, Operator};
+use datafusion::logical_expr::{BinaryExpr, Expr, ExprSchemable, Operator};
 
-const DAY_MICROS: i64 = 86_400_000_000;
+use super::calendar::{is_time_or_date, lengths_of, move_of, to_date};
 
 /// The lag of each column of a node, in microseconds.
 pub(super) type Lags = Vec<Option<i64>>;
@@ -44,15 +45,18 @@ pub(super) fn shift_of(expr: &Expr, columns: &DFSchema) -> Option<Shift> {
         }
         Expr::Alias(alias) => (alias.expr.as_ref(), 0, 0),
         Expr::Cast(cast) if keeps_time(cast.field.data_type()) => (cast.expr.as_ref(), 0, 0),
+        Expr::Cast(cast) if *cast.field.data_type() == DataType::Date32 => to_date(&cast.expr),
+        // The sum of a date and an interval would be rounded.
+        Expr::BinaryExpr(_) if expr.get_type(columns).ok()? == DataType::Date32 => return None,
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Plus, right }) => {
             let (time, length) =
                 if left.as_literal().is_some() { (right, left) } else { (left, right) };
-            let length = micros_of(length)?;
-            (time.as_ref(), length, length)
+            let (least, most) = lengths_of(length)?;
+            (time.as_ref(), least, most)
         }
         Expr::BinaryExpr(BinaryExpr { left, op: Operator::Minus, right }) => {
-            let length = micros_of(right)?.checked_neg()?;
-            (left.as_ref(), length, length)
+            let (least, most) = lengths_of(right)?;
+            (left.as_ref(), most.checked_neg()?, least.checked_neg()?)
         }
         // The table function `HOP` lists the starts of its windows in this way.
         Expr::ScalarFunction(call) if call.name() == "generate_series" => {
@@ -62,14 +66,14 @@ pub(super) fn shift_of(expr: &Expr, columns: &DFSchema) -> Option<Shift> {
             let ascends = first.column == last.column && 0 < micros_of(step)?;
             return ascends.then_some(Shift { most: last.most, ..first });
         }
-        Expr::ScalarFunction(call) => {
-            let (time, size) = tumble_of(call).or_else(|| hop_of(call))?;
-            (time, 1 - size, 0)
-        }
+        Expr::ScalarFunction(call) => match tumble_of(call).or_else(|| hop_of(call)) {
+            Some((time, size)) => (time, 1 - size, 0),
+            None => move_of(call, columns)?,
+        },
         _ => return None,
     };
     let inner = shift_of(operand, columns)?;
-    is_time(columns.field(inner.column).data_type()).then_some(Shift {
+    is_time_or_date(columns.field(inner.column).data_type()).then_some(Shift {
         column: inner.column,
         least: inner.least.checked_add(least)?,
         most: inner.most.checked_add(most)?,

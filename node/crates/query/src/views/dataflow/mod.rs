@@ -15,6 +15,7 @@ mod as_of_ahead;
 mod bands;
 mod bounds;
 mod builder;
+mod calendar;
 mod canonical;
 pub(crate) mod clock;
 pub(crate) mod collected;

@@ -12,14 +12,17 @@ use datafusion::logical_expr::Expr;
 
 use super::bounds::{Bounds, JoinSide, Reach};
 use super::builder::{Edge, column_of};
-use super::lags::{is_time, lag_of, shift_of};
+use super::calendar::is_time_or_date;
+use super::lags::{lag_of, shift_of};
 
 impl Bounds {
     /// Returns all times with a lag that the rows of a node have.
     pub fn row_times(&self, node: NodeId, schema: &Schema) -> Vec<RowTime> {
         let known = &self.nodes[node];
         let single = times_of(schema, known.lags.iter().copied());
-        single.into_iter().chain(known.coalesced.iter().cloned()).collect()
+        let with_period =
+            |time: RowTime| RowTime { period: known.periods[time.columns[0]], ..time };
+        single.into_iter().map(with_period).chain(known.coalesced.iter().cloned()).collect()
     }
 
     /// Carries the times of several columns through a projection.
@@ -40,7 +43,7 @@ impl Bounds {
                 *lag = lag.or_else(|| coalesced_lag(expr, columns, &time));
             }
             if let Some(kept) = time.columns.iter().map(place).collect::<Option<Vec<usize>>>() {
-                node.coalesced.push(RowTime { columns: kept, lag: time.lag });
+                node.coalesced.push(RowTime { columns: kept, lag: time.lag, period: None });
             }
         }
     }
@@ -54,10 +57,36 @@ impl Bounds {
             let is_key = |expr: &Expr| coalesced(expr, own.columns).as_ref() == Some(&time.columns);
             let by_match = reaches.iter().filter(|reach| is_key(reach.value));
             if let Some(lag) = by_match.map(|reach| reach.lag).min() {
-                times.push(RowTime { columns: time.columns.clone(), lag: time.lag.max(lag) });
+                times.push(RowTime {
+                    columns: time.columns.clone(),
+                    lag: time.lag.max(lag),
+                    period: None,
+                });
             }
         }
         times
+    }
+
+    /// Carries a period through a join of pairs, if a key has it in both inputs.
+    pub fn join_periods(&mut self, output: &Edge, sides: &[JoinSide<'_>; 2]) {
+        let widths = sides.each_ref().map(|side| side.columns.fields().len());
+        for key in 0..sides[0].key_columns.len() {
+            let [(period, lag), (other_period, other_lag)] = sides.each_ref().map(|side| {
+                let input = &self.nodes[side.edge.node];
+                (input.periods[side.key_columns[key]], input.lags[side.key_columns[key]])
+            });
+            let Some((lag, other_lag)) = lag.zip(other_lag).filter(|_| period == other_period)
+            else {
+                continue;
+            };
+            let node = &mut self.nodes[output.node];
+            for (side, start) in [0, widths[0]].into_iter().enumerate() {
+                let column = sides[side].key_columns[key];
+                if column < widths[side] && node.lags[start + column] == Some(lag.max(other_lag)) {
+                    node.periods[start + column] = period;
+                }
+            }
+        }
     }
 
     /// Gives a lag to the columns from which the partition of a window is computed. A row changes
@@ -114,7 +143,7 @@ pub(super) fn coalesced_after_join(
             let lag = left.lag.max(right.lag);
             for [first, second] in [[left, right], [right, left]] {
                 let columns = [first.columns.as_slice(), second.columns.as_slice()].concat();
-                either.push(RowTime { columns, lag });
+                either.push(RowTime { columns, lag, period: None });
             }
         }
     }
@@ -123,8 +152,13 @@ pub(super) fn coalesced_after_join(
 
 /// Returns the columns of times that have a lag, given the lags of the leading columns.
 fn times_of(schema: &Schema, lags: impl Iterator<Item = Option<i64>>) -> Vec<RowTime> {
-    let times = lags.enumerate().filter(|(column, _)| is_time(schema.field(*column).data_type()));
-    times.filter_map(|(column, lag)| Some(RowTime { columns: vec![column], lag: lag? })).collect()
+    let times =
+        lags.enumerate().filter(|(column, _)| is_time_or_date(schema.field(*column).data_type()));
+    times
+        .filter_map(|(column, lag)| {
+            Some(RowTime { columns: vec![column], lag: lag?, period: None })
+        })
+        .collect()
 }
 
 /// Returns the lag of an expression that moves or rounds the `coalesce` of the columns of a time.

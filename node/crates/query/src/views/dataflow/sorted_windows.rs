@@ -8,6 +8,7 @@ use alluvium_views::dataflow::{Extent, Functions, Lifetime, NodeId, Reach, SortK
 
 use super::bounds::Bounds;
 use super::builder::{Edge, unstorable};
+use super::lags::is_time;
 
 /// The rows that the functions of a window read for one row.
 #[derive(Clone, Copy)]
@@ -71,6 +72,9 @@ impl Bounds {
         let SortedWindow { partition, time, reads, shown } = window;
         let (column, order) = time;
         let node = output.node;
+        if !is_time(input.schema.field(column).data_type()) {
+            return Ok(());
+        }
         let Some((lag, _)) = self.least_lag(input, &[column]) else { return Ok(()) };
 
         // A row without a time can come whenever it likes, so it must sort at the late end too.
