@@ -180,3 +180,42 @@ async fn other_uses_of_the_time_are_refused() {
         format!("CREATE MATERIALIZED VIEW v WITH (shards = 2) AS {}", counts_where("at > now()"));
     world.assert_fails(&sharded, Unsupported, "remove the option shards").await;
 }
+
+#[tokio::test]
+async fn a_threshold_that_can_fall_frees_rows_too() {
+    for (threshold, hours_kept) in [
+        ("now() - INTERVAL '1 month'", 31 * 24),
+        ("date_add(now(), INTERVAL '-7 days', 'Europe/Oslo')", 7 * 24 + 1),
+    ] {
+        let (world, clock) = orders().await;
+        let query = format!("SELECT count(*) AS n FROM orders WHERE at > {threshold}");
+        world.script(&format!("CREATE MATERIALIZED VIEW v AS {query}; TABLE v")).await;
+        let store = world.host.store_of("v");
+        let at_first = store.contents().entries.len();
+        world
+            .host
+            .restart_dataflows_with(|all| all.with_clock(clock.clone()).with_slice_bytes(900));
+        for hours in [71, 2, 120, 1_000] {
+            clock.pass(hours * HOUR);
+            assert_eq!(world.rows("TABLE v").await, world.rows(&clock.fix(&query)).await);
+        }
+        assert_eq!(at_first - store.contents().entries.len(), hours_kept + 121, "{threshold}");
+    }
+}
+
+#[tokio::test]
+async fn only_a_condition_that_requires_recent_rows_bounds_the_groups() {
+    let (world, _) = orders().await;
+    for (query, is_bounded) in [
+        (counts_where("at BETWEEN now() - INTERVAL '1 month' AND now()"), true),
+        (counts_where("until IS NULL OR until > now()"), false),
+        (
+            "SELECT customer, count(*) FILTER (WHERE at > now()) FROM orders GROUP BY 1".into(),
+            false,
+        ),
+    ] {
+        let done = world.run(&format!("CREATE MATERIALIZED VIEW v AS {query}")).await.unwrap();
+        assert_ne!(done.notices.concat().contains("nothing bounds"), is_bounded, "{query}");
+        world.csv("DROP MATERIALIZED VIEW v").await;
+    }
+}

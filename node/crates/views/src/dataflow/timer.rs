@@ -13,10 +13,12 @@
 //! new threshold exceed a slice, the boundary stops at one of them, and goes on in the next step.
 //!
 //! A threshold that only rises never returns to the rows before it, so those are not stored.
+//! One with months or a time zone can fall, but not below a *floor* that rises with the time.
 //!
 //! ```text
 //! part 0      key: value | other columns      value: copies
 //! part 1      the empty key                   value: the boundary
+//!             a zero byte                     value: the floor, below which no row is stored
 //! ```
 
 use std::ops::ControlFlow;
@@ -38,6 +40,11 @@ use crate::fold::Evaluate;
 /// The part of a step's memory that the rows which the boundary passes may take.
 const PASSED_SHARE: usize = 8;
 
+const FLOOR_KEY: &[u8] = &[0];
+
+/// The floor rises by whole minutes, so that most steps leave it alone.
+const FLOOR_STEP_MICROS: i64 = 60_000_000;
+
 /// The comparison of a row's value, on the left, with the threshold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
@@ -58,6 +65,8 @@ pub struct Threshold {
     pub value: Arc<dyn Evaluate>,
     /// True if the value is known never to fall as time passes.
     pub only_rises: bool,
+    /// Otherwise, the most microseconds by which it can lie before the time, if that is known.
+    pub lag: Option<i64>,
 }
 
 /// Appends to each row whether its value is less or greater than a threshold.
@@ -121,7 +130,8 @@ impl Timer {
             Comparison::Greater => ">",
             Comparison::GreaterOrEqual => ">=",
         };
-        format!("timer {} {comparison} {}", self.column, self.threshold.only_rises)
+        let lag = self.threshold.lag.map(|lag| format!(" {lag}")).unwrap_or_default();
+        format!("timer {} {comparison} {}{lag}", self.column, self.threshold.only_rises)
     }
 
     /// Moves towards `time` and applies the changes of the input. Returns those of the result.
@@ -142,7 +152,6 @@ impl Timer {
         let bytes_max = context.slice_bytes().min(context.bytes_left() / PASSED_SHARE);
         let Passed { rows: passed, boundary } = pass(rows, before, &target, bytes_max)?;
         context.spend(passed.iter().map(|(row, _)| memory_of(row)).sum())?;
-        deferred.set_position((boundary != target).then(Vec::new))?;
 
         // Retract the rows that it has passed with their old marks, and insert them with the new.
         let decoded = self.rows.decode(passed.iter().map(|(row, _)| row.as_slice()))?;
@@ -152,13 +161,23 @@ impl Timer {
             let weights = passed.iter().map(|(_, count)| sign * count);
             parts.push(self.marked(&decoded, marks.collect(), weights.collect())?);
         }
+
+        // Drop the rows to which the boundary never returns.
+        let mut is_behind = boundary != target;
+        let mut floor = Vec::new();
         if self.threshold.only_rises {
             for (row, _) in passed {
                 rows.replace(row, Copies::default());
             }
+            floor.clone_from(&boundary);
+        } else if let Some(lag) = self.threshold.lag {
+            let wanted = self.floor_at(time, lag)?.min(boundary.clone());
+            floor = raise_floor(rows, boundaries, &wanted, bytes_max)?;
+            is_behind |= floor < wanted;
         }
+        deferred.set_position(is_behind.then(Vec::new))?;
 
-        parts.push(self.add(input, &boundary, rows)?);
+        parts.push(self.add(input, &boundary, &floor, rows)?);
         if known.as_ref() != Some(&boundary) {
             boundaries.set(Vec::new(), known.as_ref().map(Vec::len), Some(boundary));
         }
@@ -170,6 +189,7 @@ impl Timer {
         &self,
         input: &Changes,
         boundary: &[u8],
+        floor: &[u8],
         space: &mut Space<'_>,
     ) -> Result<Changes, StepError> {
         let sorted = self.rows.consolidate(input)?;
@@ -183,7 +203,7 @@ impl Timer {
             let row = sorted.bytes(index);
             let has_value = nulls.as_ref().is_none_or(|nulls| nulls.is_valid(index));
             marks.push(has_value.then(|| self.mark(row, boundary)));
-            if has_value && (boundary <= row || !self.threshold.only_rises) {
+            if has_value && floor <= row {
                 entries.push((row.to_vec(), Copies::of(*weight)));
             }
         }
@@ -205,6 +225,14 @@ impl Timer {
         })
     }
 
+    /// Returns a key that no boundary lies below, from this time on.
+    fn floor_at(&self, time: Time, lag: i64) -> Result<Vec<u8>, ArrowError> {
+        let least = (time.0 - time.0.rem_euclid(FLOOR_STEP_MICROS)).saturating_sub(lag);
+        let least = TimestampMicrosecondArray::from(vec![least]);
+        let least = cast(&least, self.rows.schema.field(self.column).data_type())?;
+        Ok(self.values.encode_columns(&[least])?.get(0).to_vec())
+    }
+
     /// Returns the result of the comparison for an encoded row.
     fn mark(&self, row: &[u8], boundary: &[u8]) -> bool {
         match self.comparison {
@@ -224,6 +252,26 @@ impl Timer {
         columns.push(Arc::new(marks));
         Changes::of(&self.output, columns, weights)
     }
+}
+
+/// Drops about `bytes_max` of the rows below `wanted`, and returns the floor after that.
+fn raise_floor(
+    rows: &mut Space<'_>,
+    boundaries: &mut Space<'_>,
+    wanted: &[u8],
+    bytes_max: usize,
+) -> Result<Vec<u8>, StorageError> {
+    let known = boundaries.get(&[FLOOR_KEY])?.pop().flatten();
+    let before = known.as_deref().unwrap_or(wanted);
+    let Passed { rows: dropped, boundary: floor } =
+        pass(rows, before, wanted.max(before), bytes_max)?;
+    for (row, _) in dropped {
+        rows.replace(row, Copies::default());
+    }
+    if known.as_ref() != Some(&floor) {
+        boundaries.set(FLOOR_KEY.to_vec(), known.as_ref().map(Vec::len), Some(floor.clone()));
+    }
+    Ok(floor)
 }
 
 /// Moves a boundary from `before` towards `target`, over about `bytes_max` and at least one row.

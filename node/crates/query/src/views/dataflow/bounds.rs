@@ -16,7 +16,7 @@ use alluvium_views::dataflow::{
     Bound, Comparison, Delays, End, Lifetime, Node, NodeId, Operator, Period, RowTime, UnpairedRows,
 };
 use datafusion::common::DFSchema;
-use datafusion::logical_expr::{Expr, ExprSchemable, Join};
+use datafusion::logical_expr::{self as logical, BinaryExpr, Expr, ExprSchemable, Filter, Join};
 
 use super::as_of::AsOf;
 use super::bands::closed_spans;
@@ -50,6 +50,8 @@ pub(super) struct NodeBounds {
     pub order_lag: Option<i64>,
     /// The columns that are keys of an `ASOF JOIN` before it.
     pub as_of_keys: Vec<usize>,
+    /// The results of timers that are true only until the time has passed a row.
+    recent_marks: Vec<usize>,
 }
 
 /// One input of a join, and its key.
@@ -116,6 +118,7 @@ impl Bounds {
             state,
             order_lag: None,
             as_of_keys,
+            recent_marks: Vec::new(),
         });
     }
 
@@ -128,10 +131,13 @@ impl Bounds {
         self.nodes[output.node].periods = periods;
         self.project_coalesced(output, input, exprs, columns);
 
-        let keys = &self.nodes[input.node].as_of_keys;
-        let is_key = |expr: &Expr| column_of(expr, columns).is_some_and(|it| keys.contains(&it));
-        let keys = Vec::from_iter((0..exprs.len()).filter(|index| is_key(&exprs[*index])));
-        self.nodes[output.node].as_of_keys = keys;
+        let places = |known: &[usize]| {
+            let is_known =
+                |expr: &Expr| column_of(expr, columns).is_some_and(|it| known.contains(&it));
+            Vec::from_iter((0..exprs.len()).filter(|index| is_known(&exprs[*index])))
+        };
+        self.nodes[output.node].as_of_keys = places(&self.nodes[input.node].as_of_keys);
+        self.nodes[output.node].recent_marks = places(&self.nodes[input.node].recent_marks);
     }
 
     /// `keeps_values` says whether the state of a group grows with its rows.
@@ -195,13 +201,24 @@ impl Bounds {
         Ok(())
     }
 
-    /// A value that must stay above a threshold which passes it limits the rows that count.
-    pub fn timer(&mut self, output: &Edge, comparison: Comparison, only_rises: bool) {
+    /// `output` has leading columns of `input`, and then the result of the comparison.
+    pub fn timer(&mut self, output: &Edge, input: &Edge, comparison: Comparison, frees_rows: bool) {
+        let mut marks = self.nodes[input.node].recent_marks.clone();
+        if matches!(comparison, Comparison::Greater | Comparison::GreaterOrEqual) {
+            marks.push(output.schema.fields().len() - 1);
+        }
         let node = &mut self.nodes[output.node];
-        node.is_finite |= matches!(comparison, Comparison::Greater | Comparison::GreaterOrEqual);
-        if only_rises {
+        node.recent_marks = marks;
+        if frees_rows {
             node.state = Some(StateBound::Time);
         }
+    }
+
+    /// A condition that requires a value to stay above a rising threshold limits the rows.
+    pub fn filter(&mut self, output: &Edge, input: &Edge, filter: &Filter) {
+        let marks = &self.nodes[input.node].recent_marks;
+        let is_recent = requires_any(&filter.predicate, filter.input.schema(), marks);
+        self.nodes[output.node].is_finite |= is_recent;
     }
 
     /// Each row of `output` begins with the first `shown` columns of an event, and never changes.
@@ -389,5 +406,19 @@ impl Bounds {
         if *state == Some(StateBound::Nothing) {
             *state = Some(bound);
         }
+    }
+}
+
+/// Returns true if a condition is true only where one of the columns `marks` is.
+fn requires_any(condition: &Expr, columns: &DFSchema, marks: &[usize]) -> bool {
+    let requires = |term: &Expr| requires_any(term, columns, marks);
+    match condition {
+        Expr::BinaryExpr(BinaryExpr { left, op: logical::Operator::And, right }) => {
+            requires(left) || requires(right)
+        }
+        Expr::BinaryExpr(BinaryExpr { left, op: logical::Operator::Or, right }) => {
+            requires(left) && requires(right)
+        }
+        other => column_of(other, columns).is_some_and(|column| marks.contains(&column)),
     }
 }

@@ -49,6 +49,7 @@ impl Builder<'_> {
                 let condition = self.compile(&filter.predicate, filter.input.schema())?;
                 let note = Note::new(plan.display(), EACH_ROW);
                 let edge = self.add(Operator::Filter(condition), &[&input], schema, note)?;
+                self.bounds.filter(&edge, &input, filter);
                 Ok(Edge { order: input.order, ..edge })
             }
             LogicalPlan::Sort(sort) if sort.fetch.is_none() => {

@@ -31,6 +31,7 @@ use datafusion::logical_expr::{
 
 use super::builder::{Builder, Edge, listed, unstorable};
 use super::clock::{ViewClock, refusal};
+use super::lags::lag_of;
 
 /// The name of the column that has the time, in the expression of a threshold.
 const NOW: &str = "now";
@@ -237,18 +238,20 @@ impl Builder<'_> {
         let threshold = self.threshold(right)?;
         let why = if threshold.only_rises {
             "a row is stored until the time passes its value, and then changes once"
+        } else if threshold.lag.is_some() {
+            "a row is stored until the threshold can no longer return to its value"
         } else {
-            "the threshold may fall, as with months or a time zone, so all rows are stored by value"
+            "the threshold may fall, so all rows are stored by value"
         };
         let note = Note::new(format!("Timer: {}", listed(std::slice::from_ref(&last))), why);
         let value = [Expr::clone(left)];
         let (input, keys) = self.with_keys((input.clone(), node.input.schema()), &value)?;
         let output = nullable(node.schema.fields());
-        let only_rises = threshold.only_rises;
+        let frees_rows = threshold.only_rises || threshold.lag.is_some();
         let timer = Timer::new(&input.schema, keys[0], comparison, threshold, &output);
         let operator = Operator::Timer(Box::new(timer.map_err(unstorable)?));
         let edge = self.add(operator, &[&input], output, note)?;
-        self.bounds.timer(&edge, comparison, only_rises);
+        self.bounds.timer(&edge, &input, comparison, frees_rows);
         Ok(Some(edge))
     }
 
@@ -262,7 +265,9 @@ impl Builder<'_> {
             Ok(Transformed::yes(cast(now, clock.result.clone())))
         })?;
         let value = self.compile(&of_column.data, &columns)?;
-        let threshold = Threshold { value, only_rises: only_rises(expr) };
+        let only_rises = only_rises(expr);
+        let lag = lag_of(&of_column.data, &columns, &[Some(0)]).filter(|_| !only_rises);
+        let threshold = Threshold { value, only_rises, lag };
 
         // An expression that always fails would stop the view, so it is refused here.
         threshold.at(Time::default()).map_err(|error| SqlError::invalid(error.to_string()))?;
