@@ -52,6 +52,9 @@ async fn a_change_reads_only_the_rows_near_it() {
         "a.n >= b.n AND (b.until IS NULL OR a.n < b.until)",
         "a.n / 10.0 > b.n / 10.0 AND a.n / 10.0 < b.until / 10.0",
         "a.n::float8 >= b.n::float8 AND a.n::float8 < b.until::float8",
+        "a.k = b.k AND a.at >= b.at AND a.at - b.at < INTERVAL '3 minutes'",
+        "a.at - b.at BETWEEN INTERVAL '-2 minutes' AND INTERVAL '3 minutes'",
+        "abs(extract(epoch FROM a.at - b.at)) <= 120",
     ] {
         let query = format!("SELECT a.n, b.n AS m FROM a LEFT JOIN b ON {condition}");
         check(&world, &query, CHANGES).await;

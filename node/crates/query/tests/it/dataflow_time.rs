@@ -83,6 +83,12 @@ async fn a_view_equals_its_query_as_time_passes() {
         counts_where("now() - at < INTERVAL '1 day'"),
         counts_where("at - now() >= INTERVAL '90 minutes'"),
         counts_where("at::date = current_date"),
+        counts_where("at < now() - customer * INTERVAL '1 hour'"),
+        counts_where("now() - at > customer * INTERVAL '1 day'"),
+        counts_where("extract(epoch FROM now() - at) <= 7200"),
+        "SELECT id, count(*) AS n FROM customers JOIN orders \
+         ON customer = id AND at + id * INTERVAL '1 hour' < now() GROUP BY 1"
+            .into(),
         counts_where("at::date <> current_date - 1"),
         counts_where("at >= date_trunc('day', now())"),
         counts_where("at > now() - INTERVAL '1 month'"),

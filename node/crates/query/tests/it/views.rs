@@ -194,10 +194,10 @@ async fn a_view_is_created_shown_described_and_dropped() {
 const REFUSED: &[(&str, &str)] = &[
     (
         "SELECT shop, now() AS t, count(*) AS n FROM sales GROUP BY shop",
-        "now() is maintained only in a comparison that has the time on one side and columns of one \
-         table on the other, such as at > now() - INTERVAL '1 hour': compute other values from the \
-         time when you read the view; or use CREATE VIEW (without MATERIALIZED), which computes \
-         the query at each read",
+        "now() is maintained only in a comparison that has the time on one side and columns on the \
+         other, such as at > now() - INTERVAL '1 hour' or at + timeout < now(), and in an outer \
+         join those of one table: compute other values from the time when you read the view; or \
+         use CREATE VIEW (without MATERIALIZED), which computes the query at each read",
     ),
     (
         "SELECT shop, sum(amount * random()) AS r FROM sales GROUP BY shop",

@@ -5,13 +5,21 @@
 //! value `BETWEEN` two others, two times within an interval, and two periods that overlap.
 
 use alluvium_sql::error::SqlError;
+use alluvium_sql::tree::Tree;
 use alluvium_views::dataflow::{Band, BandLimit};
 use arrow::datatypes::DataType;
-use datafusion::common::DFSchema;
-use datafusion::logical_expr::utils::split_conjunction;
-use datafusion::logical_expr::{Between, BinaryExpr, Expr, ExprSchemable, Join, Operator};
+use datafusion::common::tree_node::Transformed;
+use datafusion::common::{DFSchema, Result};
+use datafusion::execution::SessionState;
+use datafusion::logical_expr::utils::{conjunction, split_conjunction};
+use datafusion::logical_expr::{
+    Between, BinaryExpr, Expr, ExprSchemable, Join, LogicalPlan, Operator,
+};
 
+use super::ages::ComparedAge;
 use super::builder::Builder;
+use super::clock::ViewClock;
+use super::lags::is_time;
 
 /// A term that is true only if `lesser ≤ greater`, or if an operand is null that may be.
 #[derive(Clone)]
@@ -51,6 +59,31 @@ impl Builder<'_> {
     }
 }
 
+/// Gives a band to the joins that limit a difference of times, by adding the terms that this
+/// implies: `c.at - v.at < length` implies `c.at <= v.at + length`.
+pub(super) fn add_implied(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+    let plan = plan.transform_up(|node| {
+        let LogicalPlan::Join(join) = &node else { return Ok(Transformed::no(node)) };
+        let terms = join.filter.iter().flat_map(split_conjunction);
+        let terms = terms.filter(|term| !ViewClock::is_in(term)).filter_map(comparison);
+        let implied = terms.flat_map(|term| term.implied(state));
+
+        // The implications fail for times of day, which wrap around.
+        let has_times = |(time, _): &(Expr, Expr)| {
+            let inputs = [&join.left, &join.right];
+            inputs.iter().any(|input| time.get_type(input.schema()).is_ok_and(|it| is_time(&it)))
+        };
+        let implied = implied.filter(has_times).map(|(lesser, greater)| lesser.lt_eq(greater));
+        let filter = conjunction(join.filter.iter().cloned().chain(implied));
+        let banded = Join { filter, ..join.clone() };
+        if overlap(join).is_some() || overlap(&banded).is_none() {
+            return Ok(Transformed::no(node));
+        }
+        Ok(Transformed::yes(LogicalPlan::Join(banded)))
+    })?;
+    Ok(plan.data)
+}
+
 /// Returns the term that leads from the left input up to the right one, and that which leads back.
 fn overlap(join: &Join) -> Option<(Inequality<'_>, Inequality<'_>)> {
     let left = join.left.schema();
@@ -85,6 +118,24 @@ impl<'a> Inequality<'a> {
     fn new(lesser: &'a Expr, greater: &'a Expr) -> Inequality<'a> {
         let operand = |expr| Operand { expr, may_be_null: false };
         Inequality { lesser: operand(lesser), greater: operand(greater) }
+    }
+
+    /// Returns pairs of a lesser and a greater time, if an operand is a difference of times.
+    fn implied(&self, state: &SessionState) -> Vec<(Expr, Expr)> {
+        let (lesser, is_absolute) = match self.lesser.expr {
+            Expr::ScalarFunction(call) if call.name() == "abs" => (&call.args[0], true),
+            other => (other, false),
+        };
+        let mut pairs = Vec::new();
+        if let Some(age) = ComparedAge::of(lesser, self.greater.expr, state) {
+            pairs.push((age.later.clone(), age.earlier.clone() + age.length.clone()));
+            if is_absolute {
+                pairs.push((age.earlier.clone() - age.length, age.later.clone()));
+            }
+        } else if let Some(age) = ComparedAge::of(self.greater.expr, self.lesser.expr, state) {
+            pairs.push((age.earlier.clone() + age.length, age.later.clone()));
+        }
+        pairs
     }
 
     /// Returns the type of the operands, if each reads its own input and a band supports it.

@@ -129,8 +129,8 @@ impl ScalarUDFImpl for ViewClock {
 /// Returns the error for a use of the time that no operator maintains.
 pub(super) fn refusal() -> SqlError {
     SqlError::unsupported(
-        "now() is maintained only in a comparison that has the time on one side and columns of one \
-         table on the other, such as at > now() - INTERVAL '1 hour': compute other values from the \
-         time when you read the view",
+        "now() is maintained only in a comparison that has the time on one side and columns on the \
+         other, such as at > now() - INTERVAL '1 hour' or at + timeout < now(), and in an outer \
+         join those of one table: compute other values from the time when you read the view",
     )
 }

@@ -9,6 +9,7 @@
 //! that inherits the state of another. `inputs` has the operators that read other views.
 
 mod added_columns;
+mod ages;
 mod aggregates;
 mod as_of;
 mod as_of_ahead;
@@ -166,10 +167,10 @@ fn optimize(
         query = as_of_ahead::rewrite(sessions::rewrite(query)?)?;
     }
     let mut plan = prepare::prepare(state, query)?;
-    if options.divides_windows {
-        plan = windows::divide(plan, state)?;
+    if is_new_view(options) {
+        plan = bands::add_implied(windows::divide(plan, state)?, state)?;
     }
-    Ok(timers::separate(plan)?)
+    Ok(timers::separate(plan, state)?)
 }
 
 /// Returns false for a view from before cluster version 11, whose operators must stay as they are.

@@ -14,9 +14,9 @@ use datafusion::common::DFSchema;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr, LogicalPlan, Operator, Projection, lit};
 
+use super::ages::{age, length_of};
 use super::builder::{Builder, Edge, column_of};
 use super::lags::{micros_of, shift_of};
-use super::timers::{age, length_of};
 use super::windows::{function_of, window_below};
 
 /// The time of a row and that of the previous row of its key, among the columns of a filter.

@@ -14,21 +14,22 @@ use std::sync::Arc;
 
 use alluvium_core::time::Time;
 use alluvium_dataflow::plan::Note;
-use alluvium_functions::time::functions::{
-    DATE_MINUS, DATE_PLUS, DIFFERENCE_INTERVAL, JUSTIFY_INTERVAL,
-};
+use alluvium_functions::time::functions::{DATE_MINUS, DATE_PLUS};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::{PlanTree, Tree};
 use alluvium_views::dataflow::{Comparison, Operator, Threshold, Timer, nullable};
-use arrow::datatypes::{DataType, Field, IntervalMonthDayNano, Schema, TimeUnit};
+use arrow::datatypes::{DataType, Field, Schema, TimeUnit};
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, Result, ScalarValue};
+use datafusion::execution::SessionState;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
+use datafusion::logical_expr::utils::{conjunction, split_conjunction};
 use datafusion::logical_expr::{
-    self as logical, Between, BinaryExpr, Expr, ExprSchemable, LogicalPlan, Projection,
-    binary_expr, cast, ident, lit,
+    self as logical, Between, BinaryExpr, Expr, ExprSchemable, Filter, Join, JoinType, LogicalPlan,
+    Projection, binary_expr, cast, ident,
 };
 
+use super::ages::{ComparedAge, is_fixed_multiple};
 use super::builder::{Builder, Edge, listed, unstorable};
 use super::clock::{ViewClock, refusal};
 use super::lags::lag_of;
@@ -36,15 +37,30 @@ use super::lags::lag_of;
 /// The name of the column that has the time, in the expression of a threshold.
 const NOW: &str = "now";
 
-/// The days of a month, where intervals are compared.
-const MONTH_DAYS: i32 = 30;
-
 /// Moves each comparison with the time in an optimized plan into a projection of its own.
-pub(super) fn separate(plan: LogicalPlan) -> Result<LogicalPlan> {
-    Ok(plan.transform_up(separate_in_node)?.data)
+pub(super) fn separate(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPlan> {
+    let plan = plan.transform_up(lift_from_join)?.data;
+    Ok(plan.transform_up(|node| separate_in_node(node, state))?.data)
 }
 
-fn separate_in_node(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+/// Moves the terms that compare both inputs of an inner join with the time into a filter after it.
+fn lift_from_join(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
+    let LogicalPlan::Join(join @ Join { join_type: JoinType::Inner, .. }) = &node else {
+        return Ok(Transformed::no(node));
+    };
+    let needs_both = |term: &Expr| {
+        let reads =
+            |input: &LogicalPlan| term.column_refs().iter().any(|it| input.schema().has_column(it));
+        ViewClock::is_in(term) && reads(&join.left) && reads(&join.right)
+    };
+    let terms = join.filter.iter().flat_map(split_conjunction).cloned();
+    let (lifted, kept): (Vec<Expr>, Vec<Expr>) = terms.partition(needs_both);
+    let Some(condition) = conjunction(lifted) else { return Ok(Transformed::no(node)) };
+    let join = LogicalPlan::Join(Join { filter: conjunction(kept), ..join.clone() });
+    Ok(Transformed::yes(LogicalPlan::Filter(Filter::try_new(condition, Arc::new(join))?)))
+}
+
+fn separate_in_node(node: LogicalPlan, state: &SessionState) -> Result<Transformed<LogicalPlan>> {
     if !node.expressions().iter().any(ViewClock::is_in) {
         return Ok(Transformed::no(node));
     }
@@ -55,7 +71,7 @@ fn separate_in_node(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
     let names = NamePreserver::new(&node);
     let replaced = node.rewrite_expressions(|expr| {
         let name = names.save(&expr);
-        let expr = expr.transform_down(|part| replace(part, &mut comparisons))?;
+        let expr = expr.transform_down(|part| replace(part, &mut comparisons, state))?;
         Ok(expr.update_data(|expr| name.restore(expr)))
     })?;
 
@@ -88,7 +104,11 @@ fn separate_in_node(node: LogicalPlan) -> Result<Transformed<LogicalPlan>> {
 }
 
 /// Replaces a comparison with the time by columns, and adds what they compute to `comparisons`.
-fn replace(expr: Expr, comparisons: &mut Vec<Expr>) -> Result<Transformed<Expr>> {
+fn replace(
+    expr: Expr,
+    comparisons: &mut Vec<Expr>,
+    state: &SessionState,
+) -> Result<Transformed<Expr>> {
     use logical::Operator::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
     if ViewClock::of(&expr).is_some() {
         return Err(refusal().into());
@@ -98,7 +118,7 @@ fn replace(expr: Expr, comparisons: &mut Vec<Expr>) -> Result<Transformed<Expr>>
         if !ViewClock::is_in(&comparison) {
             return Some(comparison);
         }
-        let comparison = oriented(left, operator, right)?;
+        let comparison = oriented(left, operator, right, state)?;
         let known = comparisons.iter().position(|known| *known == comparison);
         let number = known.unwrap_or(comparisons.len());
         comparisons.extend(known.is_none().then_some(comparison));
@@ -126,63 +146,52 @@ fn replace(expr: Expr, comparisons: &mut Vec<Expr>) -> Result<Transformed<Expr>>
 }
 
 /// Returns a comparison with the value of the row on the left, and the threshold on the right.
-fn oriented(left: &Expr, operator: logical::Operator, right: &Expr) -> Option<Expr> {
+fn oriented(
+    left: &Expr,
+    operator: logical::Operator,
+    right: &Expr,
+    state: &SessionState,
+) -> Option<Expr> {
+    use logical::Operator::{Minus, Plus};
     if ViewClock::is_in(left) && ViewClock::is_in(right) {
         return None;
     }
     if ViewClock::is_in(left) {
-        return oriented(right, operator.swap()?, left);
+        return oriented(right, operator.swap()?, left, state);
     }
     if !right.any_column_refs() {
         return Some(binary_expr(left.clone(), operator, right.clone()));
     }
 
-    // The time can be moved out of an age:
-    //   length < now() − at  ⇔  at < now() − length
-    //   length < at − now()  ⇔  at > now() + length
-    let length = lit(length_of(left.as_literal()?)?);
-    let BinaryExpr { left: later, op: logical::Operator::Minus, right: earlier } = age(right)?
-    else {
-        return None;
+    // The time can be moved out of a sum or an age. A length goes to the side of its kind:
+    //   at < now() − length  ⇔  at + length < now()  ⇔  length < now() − at
+    //   at > now() + length  ⇔  at − length > now()  ⇔  length < at − now()
+    let (at, operator, now, length, is_past) = match right {
+        Expr::BinaryExpr(BinaryExpr { left: now, op: op @ (Plus | Minus), right: length })
+            if is_fixed_multiple(length) =>
+        {
+            (left, operator, now.as_ref(), Expr::clone(length), *op == Minus)
+        }
+        _ => {
+            let ComparedAge { later, earlier, length } = ComparedAge::of(right, left, state)?;
+            if ViewClock::is_in(later) {
+                (earlier, operator, later, length, true)
+            } else {
+                (later, operator.swap()?, earlier, length, false)
+            }
+        }
     };
-    let (value, operator, threshold) = if ViewClock::is_in(later) {
-        (earlier, operator, Expr::clone(later) - length)
-    } else {
-        (later, operator.swap()?, Expr::clone(earlier) + length)
+    let (value, threshold) = match (length.any_column_refs(), is_past) {
+        (true, true) => (at.clone() + length, now.clone()),
+        (true, false) => (at.clone() - length, now.clone()),
+        (false, true) => (at.clone(), now.clone() - length),
+        (false, false) => (at.clone(), now.clone() + length),
     };
-    let is_separate = !ViewClock::is_in(value) && !threshold.any_column_refs();
+    let is_separate = !ViewClock::is_in(&value) && !threshold.any_column_refs();
     // The equivalence fails for times of day, which wrap around, and for unjustified intervals.
     let is_timestamp =
         matches!(threshold.get_type(&DFSchema::empty()), Ok(DataType::Timestamp(..)));
-    (is_separate && is_timestamp).then(|| binary_expr(Expr::clone(value), operator, threshold))
-}
-
-/// Returns the operation below the conversions with which a difference is compared as an interval.
-pub(super) fn age(expr: &Expr) -> Option<&BinaryExpr> {
-    let conversions = [JUSTIFY_INTERVAL.name(), DIFFERENCE_INTERVAL.name()];
-    match expr {
-        Expr::ScalarFunction(call) if conversions.contains(&call.name()) => {
-            age(call.args.first()?)
-        }
-        Expr::Cast(cast) if matches!(cast.field.data_type(), DataType::Interval(_)) => {
-            age(&cast.expr)
-        }
-        Expr::BinaryExpr(operation) => Some(operation),
-        _ => None,
-    }
-}
-
-/// Returns an interval or a difference of timestamps as a value that has no months.
-pub(super) fn length_of(value: &ScalarValue) -> Option<ScalarValue> {
-    match value {
-        ScalarValue::IntervalMonthDayNano(Some(interval)) => {
-            let days = interval.months.checked_mul(MONTH_DAYS)?.checked_add(interval.days)?;
-            let length = IntervalMonthDayNano::new(0, days, interval.nanoseconds);
-            Some(ScalarValue::IntervalMonthDayNano(Some(length)))
-        }
-        ScalarValue::DurationMicrosecond(Some(_)) => Some(value.clone()),
-        _ => None,
-    }
+    (is_separate && is_timestamp).then(|| binary_expr(value, operator, threshold))
 }
 
 fn column_name(number: usize) -> String {

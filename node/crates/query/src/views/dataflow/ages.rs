@@ -1,0 +1,94 @@
+//! Recognizes comparisons of the difference of two times with a length. Timers and bands need each
+//! time on its own side.
+
+use alluvium_functions::time::functions::{
+    DIFFERENCE_INTERVAL, INTERVAL_LENGTH, JUSTIFY_INTERVAL, MULTIPLY,
+};
+use arrow::datatypes::{DataType, IntervalMonthDayNano};
+use datafusion::common::ScalarValue;
+use datafusion::execution::{FunctionRegistry, SessionState};
+use datafusion::logical_expr::{BinaryExpr, Expr, Operator, lit};
+
+/// The days of a month, where intervals are compared.
+const MONTH_DAYS: i32 = 30;
+
+/// The most seconds that a double tells to the microsecond.
+const SECONDS_MAX: f64 = 4e9;
+
+/// The operands of a comparison of `later − earlier` with `length`.
+pub(super) struct ComparedAge<'a> {
+    pub later: &'a Expr,
+    pub earlier: &'a Expr,
+    /// It has no months, so it can be added to either time.
+    pub length: Expr,
+}
+
+impl<'a> ComparedAge<'a> {
+    /// Recognizes the two sides of such a comparison, in intervals or in whole seconds.
+    pub fn of(
+        difference: &'a Expr,
+        length: &Expr,
+        state: &SessionState,
+    ) -> Option<ComparedAge<'a>> {
+        let (difference, length) = match (epoch_of(difference), length) {
+            (Some(interval), _) => (interval, lit(whole_seconds(length.as_literal()?)?)),
+            (None, Expr::Literal(length, _)) => (difference, lit(length_of(length)?)),
+            (None, Expr::ScalarFunction(call)) if call.name() == JUSTIFY_INTERVAL.name() => {
+                (difference, state.udf(INTERVAL_LENGTH.name()).ok()?.call(call.args.clone()))
+            }
+            (None, _) => return None,
+        };
+        let BinaryExpr { left, op: Operator::Minus, right } = age(difference)? else { return None };
+        Some(ComparedAge { later: left, earlier: right, length })
+    }
+}
+
+/// Returns the operation below the conversions with which a difference is compared as an interval.
+pub(super) fn age(expr: &Expr) -> Option<&BinaryExpr> {
+    let conversions = [JUSTIFY_INTERVAL.name(), DIFFERENCE_INTERVAL.name()];
+    match expr {
+        Expr::ScalarFunction(call) if conversions.contains(&call.name()) => {
+            age(call.args.first()?)
+        }
+        Expr::Cast(cast) if matches!(cast.field.data_type(), DataType::Interval(_)) => {
+            age(&cast.expr)
+        }
+        Expr::BinaryExpr(operation) => Some(operation),
+        _ => None,
+    }
+}
+
+/// Returns an interval or a difference of timestamps as a value that has no months.
+pub(super) fn length_of(value: &ScalarValue) -> Option<ScalarValue> {
+    match value {
+        ScalarValue::IntervalMonthDayNano(Some(interval)) => {
+            let days = interval.months.checked_mul(MONTH_DAYS)?.checked_add(interval.days)?;
+            let length = IntervalMonthDayNano::new(0, days, interval.nanoseconds);
+            Some(ScalarValue::IntervalMonthDayNano(Some(length)))
+        }
+        ScalarValue::DurationMicrosecond(Some(_)) => Some(value.clone()),
+        _ => None,
+    }
+}
+
+/// Returns true for a multiple of a constant interval that has no months.
+pub(super) fn is_fixed_multiple(length: &Expr) -> bool {
+    let Expr::ScalarFunction(call) = length else { return false };
+    call.name() == MULTIPLY.name()
+        && matches!(call.args[0].as_literal(),
+            Some(ScalarValue::IntervalMonthDayNano(Some(unit))) if unit.months == 0)
+}
+
+/// Returns the operand of `extract(epoch FROM …)`.
+fn epoch_of(expr: &Expr) -> Option<&Expr> {
+    let Expr::ScalarFunction(call) = expr else { return None };
+    let [unit, operand] = call.args.as_slice() else { return None };
+    let is_epoch = unit.as_literal()?.try_as_str()??.eq_ignore_ascii_case("epoch");
+    (is_epoch && matches!(call.name(), "date_part" | "exact_date_part")).then_some(operand)
+}
+
+fn whole_seconds(number: &ScalarValue) -> Option<ScalarValue> {
+    let seconds = f64::try_from(number.cast_to(&DataType::Float64).ok()?).ok()?;
+    let is_exact = seconds.fract() == 0.0 && seconds.abs() < SECONDS_MAX;
+    is_exact.then(|| ScalarValue::new_interval_mdn(0, 0, seconds as i64 * 1_000_000_000))
+}
