@@ -2,9 +2,10 @@
 //! read time, and why.
 
 use alluvium_core::stream::Stream;
+use alluvium_dataflow::bound::StateBound;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_views::dataflow::SortKey;
-use alluvium_views::fold::WindowKind;
+use alluvium_views::fold::{Definition, WindowKind};
 use datafusion::logical_expr::LogicalPlan;
 
 use super::fold::maintained_part::MaintainedPart;
@@ -63,15 +64,27 @@ pub(crate) fn maintained(built: &MaintainedPart) -> Vec<ExplainRow> {
     } else {
         "each event changes one group; the states of the partitions are merged at read time"
     };
+    let merged = format!("{merged}; {}", fold_bound(&built.definition).text());
     if built.texts.groups.is_empty() {
-        add("one group".into(), merged);
+        add("one group".into(), &merged);
     } else {
-        add(format!("group by {}", built.texts.groups.join(", ")), merged);
+        add(format!("group by {}", built.texts.groups.join(", ")), &merged);
     }
     for aggregate in &built.texts.aggregates {
         add(format!("aggregate {aggregate}"), "its state is updated with each event");
     }
     rows
+}
+
+/// Returns what bounds the groups of a fold, and their distinct values.
+pub(crate) fn fold_bound(fold: &Definition) -> StateBound {
+    if fold.options.retention.is_some() {
+        StateBound::Retention
+    } else if fold.groups.is_empty() && !fold.aggregates.iter().any(|it| it.call.distinct) {
+        StateBound::Query
+    } else {
+        StateBound::Nothing
+    }
 }
 
 /// Lists the operators of a dataflow, bottom-up, and then its result and its indexes. The console

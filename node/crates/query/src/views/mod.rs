@@ -27,7 +27,7 @@ pub(crate) mod dataflow;
 mod derivation;
 pub(crate) mod evaluate_error;
 pub(crate) mod expand;
-mod explain;
+pub(crate) mod explain;
 mod expression_text;
 pub(super) mod fold;
 mod placeholder;

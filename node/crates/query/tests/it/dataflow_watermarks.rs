@@ -394,3 +394,22 @@ async fn options_that_cannot_work_are_refused() {
         world.assert_fails(&create, kind, reason).await;
     }
 }
+
+#[tokio::test]
+async fn a_fold_or_a_result_that_can_outgrow_its_stream_is_reported() {
+    let world = World::new();
+    let stream = "s (k INT, at TIMESTAMPTZ) WITH (event_time = 'at', retention = '1 day')";
+    world.csv(&format!("CREATE STREAM {stream}")).await;
+    for (view, bound) in [
+        ("AS SELECT count(*) FROM s", "the query"),
+        ("AS SELECT count(DISTINCT k) FROM s", "nothing"),
+        ("AS SELECT k, count(*) FROM s GROUP BY k", "nothing"),
+        ("WITH (retention = '7 days') AS SELECT 1 FROM s GROUP BY at::date", "retention"),
+        ("AS SELECT k FROM s WHERE k > 0", "nothing"),
+    ] {
+        let done = world.run(&format!("CREATE MATERIALIZED VIEW v {view}")).await.unwrap();
+        assert_eq!(done.notices.concat().contains("can outgrow"), bound == "nothing", "{view}");
+        assert!(world.rows("EXPLAIN VIEW v").await.contains(&format!("{bound} bounds")), "{view}");
+        world.csv("DROP MATERIALIZED VIEW v").await;
+    }
+}

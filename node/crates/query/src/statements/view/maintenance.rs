@@ -11,12 +11,14 @@ use alluvium_core::meta::version::{
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
+use alluvium_dataflow::bound::StateBound;
 use alluvium_sql::error::SqlError;
 
 use super::layers::Layers;
 use crate::context::Context;
 use crate::views::compile::{CompiledView, ReferencedView};
 use crate::views::dataflow::{clock, is_beyond_version_10, temporal};
+use crate::views::explain::fold_bound;
 
 /// Compiles the definition of a new view.
 ///
@@ -136,6 +138,27 @@ pub(super) fn retention_notices(
         }
     }
     notices
+}
+
+/// Returns the warning for a view whose groups or rows stay for ever, while its events expire.
+pub(super) fn outgrowth_notice(name: &str, compiled: &CompiledView) -> Option<String> {
+    let (kept, bound, streams) = match (&compiled.maintained, &compiled.dataflow) {
+        (Some(fold), _) => {
+            ("group", fold_bound(&fold.definition), std::slice::from_ref(&fold.stream))
+        }
+        (None, Some(plan)) if plan.growth_notice(name).is_none() => {
+            ("row", (*plan.bounds.last()?)?, plan.streams.as_slice())
+        }
+        (None, _) => return None,
+    };
+    let stream = streams.iter().find(|stream| stream.definition.retention.is_some())?;
+    (bound == StateBound::Nothing).then(|| {
+        format!(
+            "view \"{name}\" keeps each {kept} for ever, and so can outgrow \"{}\": if its keys or \
+             values are ever new, give it a window of the event time and a retention",
+            stream.definition.name
+        )
+    })
 }
 
 /// Returns true if reading these relations scans a stream or table, and not only stored views.
