@@ -485,7 +485,7 @@ async fn history_is_lost_only_with_consent() {
         assert_eq!(world.rows("SELECT n FROM v").await, "3\n");
 
         let done = world.run(&change("WITH (accept_history_loss = true)")).await.unwrap();
-        assert!(done.notices[0].contains("has deleted 2 of"), "{:?}", done.notices);
+        assert!(done.notices.concat().contains("has deleted 2 of"), "{:?}", done.notices);
         assert_eq!(world.rows("SELECT n FROM v").await, "1\n");
         // The new generation has nothing to lose.
         assert!(world.run("REBUILD VIEW v").await.unwrap().notices.is_empty());

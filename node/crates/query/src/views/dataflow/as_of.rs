@@ -36,13 +36,14 @@ impl Builder<'_> {
     /// Recognizes an `ASOF JOIN` whose right rows ascend by a time with a lag.
     pub fn as_of<'a>(&self, join: &'a Join, right: &Edge) -> Option<AsOf<'a>> {
         let [[low, high], [_, next]] = spans(join)?;
-        let column = shift_of(next, join.right.schema())?.column;
+        let shift = shift_of(next, join.right.schema())?;
+        let column = shift.column;
         // A filter on the right columns makes it an inner join.
         let is_as_of = matches!(join.join_type, JoinType::Left | JoinType::Inner)
             && join.right.schema().field(column).name() == AS_OF_NEXT
             && low == high;
         let window = self.behind_maps(right.node);
-        let lag = self.bounds.nodes[window].order_lag?;
+        let lag = self.bounds.nodes[window].order_lag?.checked_sub(shift.least)?;
         is_as_of.then_some(AsOf { time: low, next, lag, column, window })
     }
 

@@ -59,7 +59,7 @@ impl Builder<'_> {
             return Ok(());
         }
         let end = End::Span { side: 1 };
-        self.bounds.free(node, right.edge, right.key_columns.clone(), end, left_lag)?;
+        self.bounds.free(node, right.edge, right.key_columns.clone(), end, (left_lag, None))?;
 
         // The window keeps the last row of each key.
         let window = self.behind_maps(right.edge.node);
@@ -73,7 +73,7 @@ impl Builder<'_> {
         if left.key_columns.iter().all(|key| *key < width) {
             let end = End::Match(width + column);
             let lag = left_lag.max(right_lag);
-            self.bounds.free(node, output, left.key_columns.clone(), end, lag)?;
+            self.bounds.free(node, output, left.key_columns.clone(), end, (lag, None))?;
 
             // An inner join has a filter, and a left row whose match it rejects is in no pair.
             if join.join_type == JoinType::Left {

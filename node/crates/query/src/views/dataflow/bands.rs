@@ -69,11 +69,13 @@ pub(super) fn add_implied(plan: LogicalPlan, state: &SessionState) -> Result<Log
         let implied = terms.flat_map(|term| term.implied(state));
 
         // The implications fail for times of day, which wrap around.
-        let has_times = |(time, _): &(Expr, Expr)| {
+        let is_timestamp = |time: &Expr| {
             let inputs = [&join.left, &join.right];
             inputs.iter().any(|input| time.get_type(input.schema()).is_ok_and(|it| is_time(&it)))
         };
-        let implied = implied.filter(has_times).map(|(lesser, greater)| lesser.lt_eq(greater));
+        let implied =
+            implied.filter(|(lesser, greater)| is_timestamp(lesser) && is_timestamp(greater));
+        let implied = implied.map(|(lesser, greater)| lesser.lt_eq(greater));
         let filter = conjunction(join.filter.iter().cloned().chain(implied));
         let banded = Join { filter, ..join.clone() };
         if overlap(join).is_some() || overlap(&banded).is_none() {

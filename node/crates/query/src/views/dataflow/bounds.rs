@@ -69,6 +69,7 @@ pub(super) struct Reach<'a> {
     pub value: &'a Expr,
     end: End,
     pub lag: i64,
+    period: Option<Period>,
 }
 
 impl Bounds {
@@ -196,7 +197,7 @@ impl Bounds {
         let node = output.node;
         self.nodes[node].lags[last] = Some(lag);
         self.lifetimes.retain(|lifetime| lifetime.node != node);
-        self.free(node, output, keys, End::Column(last), lag)?;
+        self.free(node, output, keys, End::Column(last), (lag, None))?;
         self.mark_freed(node);
         Ok(())
     }
@@ -247,8 +248,14 @@ impl Bounds {
             let mut reaches = self.reaches(sides, side, spans);
             reaches.extend(as_of.and_then(|as_of| self.as_of_reach(&sides[0], side, as_of)));
             match reaches.iter().min_by_key(|reach| reach.lag) {
-                Some(Reach { end, lag, .. }) => {
-                    self.free(output.node, own.edge, own.key_columns.clone(), *end, *lag)?;
+                Some(Reach { end, lag, period, .. }) => {
+                    self.free(
+                        output.node,
+                        own.edge,
+                        own.key_columns.clone(),
+                        *end,
+                        (*lag, *period),
+                    )?;
                 }
                 None => is_bounded &= self.nodes[own.edge.node].is_finite,
             }
@@ -296,7 +303,8 @@ impl Bounds {
                 && is_time_or_date(own.edge.schema.field(column).data_type())
             {
                 let end = End::JoinKey { side, column };
-                reaches.push(Reach { value: &own.key_exprs[key], end, lag });
+                let period = self.nodes[other.edge.node].periods[other.key_columns[key]];
+                reaches.push(Reach { value: &own.key_exprs[key], end, lag, period });
             }
         }
         // Spans overlap only if the high end of this one reaches the low end of the other.
@@ -304,7 +312,12 @@ impl Bounds {
             && spans[side][1].get_type(own.columns).is_ok_and(|it| is_time(&it))
             && let Some(lag) = other_lag(spans[1 - side][0])
         {
-            reaches.push(Reach { value: spans[side][1], end: End::Span { side }, lag });
+            reaches.push(Reach {
+                value: spans[side][1],
+                end: End::Span { side },
+                lag,
+                period: None,
+            });
         }
         reaches
     }
@@ -318,10 +331,10 @@ impl Bounds {
     ) -> Option<Reach<'a>> {
         let end = End::Span { side };
         if side == 0 {
-            return Some(Reach { value: as_of.time, end, lag: as_of.lag });
+            return Some(Reach { value: as_of.time, end, lag: as_of.lag, period: None });
         }
         let lag = lag_of(as_of.time, left.columns, &self.nodes[left.edge.node].lags)?;
-        Some(Reach { value: as_of.next, end, lag })
+        Some(Reach { value: as_of.next, end, lag, period: None })
     }
 
     /// Returns the lag of a column after a join. A row of the result changes with its own input, or
@@ -354,7 +367,8 @@ impl Bounds {
             self.nodes[output.node].periods[key] = self.nodes[input.node].periods[key];
         }
         let Some((lag, column)) = self.least_lag(input, &keys) else { return Ok(()) };
-        self.free(output.node, input, keys, End::Column(column), lag)?;
+        let period = self.nodes[input.node].periods[column];
+        self.free(output.node, input, keys, End::Column(column), (lag, period))?;
         self.mark_freed(output.node);
         Ok(())
     }
@@ -381,14 +395,12 @@ impl Bounds {
         rows: &Edge,
         keys: Vec<usize>,
         end: End,
-        lag: i64,
+        (lag, period): (i64, Option<Period>),
     ) -> Result<(), SqlError> {
         if self.delays.is_some() {
             let lifetime = Lifetime::new(node, rows.node, &rows.schema, keys, end, lag);
             let mut lifetime = lifetime.map_err(unstorable)?;
-            if let End::Column(column) = end {
-                lifetime.period = self.nodes[rows.node].periods[column];
-            }
+            lifetime.period = period;
             self.lifetimes.push(lifetime);
         }
         Ok(())
