@@ -1,4 +1,4 @@
-"""A dataflow gets another `idle_after`, and keeps its history."""
+"""A dataflow gets a first or shorter `idle_after`, and keeps its history."""
 
 import time
 from functools import partial
@@ -32,8 +32,9 @@ class IdleAfter(MeasureCase):
         self.replace(nodes[0], **{name: minutes(own + SOON) for name, own in options.items()})
         until(partial(assert_views, ROWS))
 
-        # The windows stay closed without the option.
-        self.replace(nodes[0], **{name: minutes(own) for name, own in options.items()})
+        # Without the option, a closed window could open again.
+        removal = f"CREATE OR REPLACE MATERIALIZED VIEW v {minutes()}"
+        self.assertIn("add or shorten idle_after", nodes[0].error(removal))
         self.order(nodes[0], 3, 5)
         with killed(nodes[2]):
             pass
@@ -50,8 +51,8 @@ class IdleAfter(MeasureCase):
         self.assertIn("very same query", node.error(both))
 
         self.replace(node, v=minutes(late, rest=""))
-        self.order(node, 3, 50)
         self.replace(node, v=minutes(late, most, rest=""))
+        self.order(node, 3, 50)
         self.assertNotIn("counts from", self.replace(node, v=minutes(SOON, most, rest="")))
         self.order_after_a_silence(node)
         rows = [(1, 900, None), (2, 800, None), (3, 750, 50)]
@@ -60,8 +61,8 @@ class IdleAfter(MeasureCase):
         self.assertIn("was added later", str(node.sql("EXPLAIN VIEW v")))
 
     def test_an_open_window_goes_on(self) -> None:
-        [node] = self.start(1, 1, v=minutes(", idle_after = '1 hour'"))
-        self.replace(node, v=minutes(", idle_after = 'forever'"))
+        [node] = self.start(1, 1, v=minutes(", idle_after = '2 hours'"))
+        self.replace(node, v=minutes(", idle_after = '1 hour'"))
         self.order(node, 3, 60)
         self.assert_rows(node, "SELECT shop, cents FROM v", *ROWS[:2])
         self.order(node, 1, 1, second=200)

@@ -120,3 +120,13 @@ async fn joins_deduplication_and_frames_have_level_state() -> Result<()> {
 async fn idle_views_share_the_watchers_of_remote_partitions() -> Result<()> {
     run(&["unittest", "retention.test_idle_views"]).await
 }
+
+#[tokio::test]
+async fn a_history_gains_idle_after() -> Result<()> {
+    run(&["unittest", "retention.test_idle_after"]).await
+}
+
+#[tokio::test]
+async fn grouping_sets_gain_measures() -> Result<()> {
+    run(&["unittest", "retention.test_grouping_set_measures"]).await
+}

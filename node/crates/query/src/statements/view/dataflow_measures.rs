@@ -10,6 +10,7 @@ use alluvium_core::ids::Offset;
 use alluvium_core::lineage::{Edit, Lineage};
 use alluvium_core::meta::holds::{Holds, Inputs, Positions};
 use alluvium_core::meta::{DataflowHeir, StorePlan};
+use alluvium_core::stream::Stream;
 use alluvium_core::time::Time;
 use alluvium_core::view::{StoredPlan, View, ViewDefinition, ViewOptions};
 use alluvium_dataflow::pins::PartitionPin;
@@ -17,7 +18,7 @@ use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::ranges::Pins;
 use alluvium_dataflow::temporal::first_time;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::Progress;
+use alluvium_views::dataflow::{KeptRows, Progress};
 
 use super::measures::late_text;
 use super::new_columns;
@@ -39,7 +40,7 @@ pub(super) async fn inherit(
     let (Some(plan), Some(stored)) = (&known.dataflow, &view.plan) else { return Ok(None) };
     let Some(holds) = context.host.view_holds() else { return Ok(None) };
     let may_inherit = differs_only_in_query(&view.definition, definition)
-        || differs_only_in_idle_after(&view.definition, definition);
+        || only_shortens_idle_after(&view.definition, definition);
     if holds.lost(view.id).is_none() || !may_inherit {
         return Ok(None);
     }
@@ -47,7 +48,7 @@ pub(super) async fn inherit(
     // Plan the replacement for the events that are left.
     let (streams, views) = context.host.catalogs();
     let pins = context.pin_sources(plan, &Freshness::Linearizable).await?;
-    let (starts, since) = retained(context, &holds, &plan.scanned(&pins)).await?;
+    let (starts, since) = retained(context, &holds, plan, &plan.scanned(&pins)).await?;
     let cut = Box::pin(watermarks(context, view, plan, &pins)).await?;
     let predecessor = Predecessor { view, stored: &stored.bytes, plan, starts: &starts, cut: &cut };
     let planned = context.compiler.heir(definition, known, &predecessor, &streams, &views)?;
@@ -116,10 +117,13 @@ pub(super) fn differs_only_in_query(former: &ViewDefinition, definition: &ViewDe
         && is_otherwise_alike(former, definition)
 }
 
-/// Like [`differs_only_in_query`], for the same query with another `idle_after`.
-fn differs_only_in_idle_after(former: &ViewDefinition, definition: &ViewDefinition) -> bool {
+/// Like [`differs_only_in_query`], for the same query with a first or shorter `idle_after`. With
+/// a longer one, a window that the former generation closes before the switch would open again.
+fn only_shortens_idle_after(former: &ViewDefinition, definition: &ViewDefinition) -> bool {
+    let idle_after =
+        |view: &ViewDefinition| view.options.idle_after.unwrap_or(ViewOptions::FOREVER);
     former.query == definition.query
-        && former.options.idle_after != definition.options.idle_after
+        && idle_after(definition) < idle_after(former)
         && is_otherwise_alike(former, definition)
 }
 
@@ -139,6 +143,7 @@ fn is_otherwise_alike(former: &ViewDefinition, definition: &ViewDefinition) -> b
 async fn retained(
     context: &Context,
     holds: &Holds,
+    plan: &DataflowPlan,
     pins: &Pins,
 ) -> Result<(Positions, Option<Time>), SqlError> {
     let now = context.dataflows()?.wall_time();
@@ -150,6 +155,7 @@ async fn retained(
         }
         for pin in partitions {
             let start = pin.start.max(holds.released(stream.id, pin.partition).unwrap_or_default());
+            let start = start.max(first_replayable(plan, stream, pin));
             starts.entry(stream.id).or_default().0.insert(pin.partition, start);
 
             // A partition is complete from its first event, or from now on if it has none.
@@ -161,6 +167,18 @@ async fn retained(
         }
     }
     Ok((starts, since))
+}
+
+/// Returns the first event that the present `idle_after` is known to have judged. A new aggregate
+/// would let other earlier ones expire than the old aggregates did.
+fn first_replayable(plan: &DataflowPlan, stream: &Stream, pin: &PartitionPin) -> Offset {
+    let heritage = plan.heritage.as_ref().filter(|_| stream.definition.event_time.is_some());
+    let Some(heritage) = heritage else { return Offset::ZERO };
+    if matches!(heritage.kept.rows, KeptRows::Unchanged(_)) {
+        return pin.end;
+    }
+    let start = heritage.starts.get(&stream.id).and_then(|starts| starts.0.get(&pin.partition));
+    start.copied().unwrap_or_default()
 }
 
 /// Returns the frontiers, watermarks and quarantined rows of a view with a horizon, no earlier than

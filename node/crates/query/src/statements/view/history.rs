@@ -226,8 +226,9 @@ impl Deleted<'_> {
         SqlError::invalid(format!(
             "{}, and a new generation would omit them. A replacement can keep them only if it \
              keeps the options, FROM, WHERE, GROUP BY and every aggregate: start from the query in \
-             SHOW VIEWS, which a rename may have rewritten. It can change idle_after only with the \
-             very same query. If a horizon frees its groups, the view must also have selected all \
+             SHOW VIEWS, which a rename may have rewritten. It can add or shorten idle_after, \
+             with the very same query. \
+             If a horizon frees its groups, the view must also have selected all \
              their keys, and grouping() of those that are rolled up and can be null. Without GROUP \
              BY, a new column can use only the selected ones, and no window function if the view \
              has a retention. Otherwise keep this view and create another, or add WITH \

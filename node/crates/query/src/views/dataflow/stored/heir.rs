@@ -156,6 +156,11 @@ impl Planner<'_> {
 
     /// Reads the groups of the plain aggregates that compute the grouping sets, if there are any.
     fn over_groups_of_sets(&self, replacement: &Replacement<'_>, parts: Parts) -> Option<HeirPlan> {
+        // A further set would cover fewer events than the others.
+        let mut extensions = replacement.pairing.extensions.iter();
+        if extensions.any(|it| grouping_sets::has_sets(&it.aggregate) && it.former.is_none()) {
+            return None;
+        }
         let own = grouping_sets::expand_all(self.query).ok().filter(|it| it.transformed)?;
         let former = grouping_sets::expand_all(replacement.former_query).ok()?;
         let (query, former_query) = (&own.data, &former.data);
@@ -194,7 +199,16 @@ impl Planner<'_> {
     /// Optimizes a query over parts, and returns its stored form.
     fn compose(&self, replacement: &Replacement<'_>, rewritten: Rewritten) -> Result<HeirPlan> {
         let Rewritten { query, mut parts, extended } = rewritten;
-        let measures = measures_of(replacement.pairing, &extended);
+        let mut measures = measures_of(replacement.pairing, &extended);
+
+        // The predecessor may have numbered its calls with its grouping sets expanded.
+        if let Some(Parts { measures: texts, .. }) = &replacement.former_stored.parts {
+            for Measure { text, source, .. } in &mut measures {
+                if source.is_some_and(|at| texts.get(at) != Some(text)) {
+                    *source = texts.iter().position(|known| known == text).or(*source);
+                }
+            }
+        }
         parts.measures = measures.iter().map(|measure| measure.text.clone()).collect();
         let query = optimize(self.state, query, self.options)?;
         let views = self.with_added_columns(replacement.former_stored.views.clone())?;
