@@ -288,6 +288,8 @@ impl CopyUpkeep {
             let rest = (COMPANION_REST * last.took).min(COMPANION_REST_MAX);
             return Due::After(match assignment.view.id.companion() {
                 _ if self.has_subscribers => URGENT_INTERVAL,
+                // Remote events can wait behind a transaction, and each attempt costs requests.
+                _ if lag.events == 0 && !self.dataflows.has_unread(status) => POLL_INTERVAL,
                 Some(_) => BATCH_INTERVAL.max(last.took + rest),
                 None => BATCH_INTERVAL,
             });
