@@ -84,6 +84,7 @@ async fn a_view_equals_its_query_as_time_passes() {
         counts_where("at - now() >= INTERVAL '90 minutes'"),
         counts_where("at::date = current_date"),
         counts_where("at < now() - customer * INTERVAL '1 hour'"),
+        counts_where("at < date_add(now(), -(customer * INTERVAL '1 hour'), 'Europe/Oslo')"),
         counts_where("now() - at > customer * INTERVAL '1 day'"),
         counts_where("extract(epoch FROM now() - at) <= 7200"),
         "SELECT id, count(*) AS n FROM customers JOIN orders \

@@ -2,7 +2,7 @@
 //! time on its own side.
 
 use alluvium_functions::time::functions::{
-    DIFFERENCE_INTERVAL, INTERVAL_LENGTH, JUSTIFY_INTERVAL, MULTIPLY,
+    ADD, DIFFERENCE_INTERVAL, INTERVAL_LENGTH, JUSTIFY_INTERVAL, MULTIPLY,
 };
 use arrow::datatypes::{DataType, IntervalMonthDayNano};
 use datafusion::common::ScalarValue;
@@ -71,12 +71,29 @@ pub(super) fn length_of(value: &ScalarValue) -> Option<ScalarValue> {
     }
 }
 
-/// Returns true for a multiple of a constant interval that has no months.
-pub(super) fn is_fixed_multiple(length: &Expr) -> bool {
-    let Expr::ScalarFunction(call) = length else { return false };
-    call.name() == MULTIPLY.name()
-        && matches!(call.args[0].as_literal(),
-            Some(ScalarValue::IntervalMonthDayNano(Some(unit))) if unit.months == 0)
+/// Takes apart the sum or difference of a time and a multiple of a fixed length. Returns both, and
+/// true for a difference.
+pub(super) fn fixed_sum(expr: &Expr) -> Option<(&Expr, &Expr, bool)> {
+    let (sum, is_local): ((&Expr, &Expr, bool), bool) = match expr {
+        Expr::BinaryExpr(BinaryExpr {
+            left,
+            op: op @ (Operator::Plus | Operator::Minus),
+            right,
+        }) => ((left, right, *op == Operator::Minus), false),
+        Expr::ScalarFunction(call) if call.name() == ADD.name() => match call.args.get(1)? {
+            Expr::Negative(length) => ((&call.args[0], length, true), true),
+            length => ((&call.args[0], length, false), true),
+        },
+        _ => return None,
+    };
+
+    // Months have no fixed length, and neither have the days of a zone.
+    let Expr::ScalarFunction(product) = sum.1 else { return None };
+    let ScalarValue::IntervalMonthDayNano(Some(unit)) = product.args.first()?.as_literal()? else {
+        return None;
+    };
+    let is_product = [MULTIPLY.name(), "interval_times"].contains(&product.name());
+    (is_product && unit.months == 0 && (unit.days == 0 || !is_local)).then_some(sum)
 }
 
 /// Returns the operand of `extract(epoch FROM …)`.

@@ -29,7 +29,7 @@ use datafusion::logical_expr::{
     Projection, binary_expr, cast, ident,
 };
 
-use super::ages::{ComparedAge, is_fixed_multiple};
+use super::ages::{ComparedAge, fixed_sum};
 use super::builder::{Builder, Edge, listed, unstorable};
 use super::clock::{ViewClock, refusal};
 use super::lags::lag_of;
@@ -152,7 +152,6 @@ fn oriented(
     right: &Expr,
     state: &SessionState,
 ) -> Option<Expr> {
-    use logical::Operator::{Minus, Plus};
     if ViewClock::is_in(left) && ViewClock::is_in(right) {
         return None;
     }
@@ -166,21 +165,17 @@ fn oriented(
     // The time can be moved out of a sum or an age. A length goes to the side of its kind:
     //   at < now() − length  ⇔  at + length < now()  ⇔  length < now() − at
     //   at > now() + length  ⇔  at − length > now()  ⇔  length < at − now()
-    let (at, operator, now, length, is_past) = match right {
-        Expr::BinaryExpr(BinaryExpr { left: now, op: op @ (Plus | Minus), right: length })
-            if is_fixed_multiple(length) =>
-        {
-            (left, operator, now.as_ref(), Expr::clone(length), *op == Minus)
-        }
-        _ => {
+    let (at, operator, now, length, is_past) =
+        if let Some((now, length, is_past)) = fixed_sum(right) {
+            (left, operator, now, length.clone(), is_past)
+        } else {
             let ComparedAge { later, earlier, length } = ComparedAge::of(right, left, state)?;
             if ViewClock::is_in(later) {
                 (earlier, operator, later, length, true)
             } else {
                 (later, operator.swap()?, earlier, length, false)
             }
-        }
-    };
+        };
     let (value, threshold) = match (length.any_column_refs(), is_past) {
         (true, true) => (at.clone() + length, now.clone()),
         (true, false) => (at.clone() - length, now.clone()),
