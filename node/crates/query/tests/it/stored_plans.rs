@@ -259,7 +259,8 @@ async fn the_parts_of_a_plan_keep_their_stored_form() {
         let bytes = with_parts(node, 1, reading);
         assert_eq!(reencode(&bytes), Ok(bytes));
     }
-    assert!(reencode(&with_parts(node, 0, "result")).is_err());
+    let all_kept = with_parts(node, 0, "result");
+    assert_eq!(reencode(&all_kept), Ok(all_kept));
     assert!(reencode(&with_parts(node, 2, "result")).is_err());
 }
 
