@@ -162,6 +162,11 @@ fn own_column_bytes(column: &ArrayRef) -> usize {
         null_bytes + width * column.len()
     } else if column.as_boolean_opt().is_some() {
         null_bytes + column.len().div_ceil(8)
+    } else if let Some(texts) = column.as_string_view_opt() {
+        // Arrow would count only the views, and not the values to which they point.
+        null_bytes + size_of::<u128>() * column.len() + texts.total_buffer_bytes_used()
+    } else if let Some(values) = column.as_binary_view_opt() {
+        null_bytes + size_of::<u128>() * column.len() + values.total_buffer_bytes_used()
     } else if let Some(lists) = column.as_list_opt::<i32>() {
         // Arrow would count all items of a sliced list, so that no slice is smaller than the whole.
         let offsets = lists.value_offsets();

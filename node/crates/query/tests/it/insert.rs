@@ -164,3 +164,10 @@ async fn a_batch_of_wide_rows_is_written_in_pieces() {
         assert_eq!(world.rows(&format!("SELECT count(body) FROM {name}")).await, "8192\n");
     }
 }
+
+#[test]
+fn the_size_of_string_views_includes_their_texts() {
+    let texts = arrow::array::StringViewArray::from(vec!["x".repeat(100); 5]);
+    let rows = arrow::array::RecordBatch::try_from_iter([("s", std::sync::Arc::new(texts) as _)]);
+    assert_eq!(alluvium_formats::rows::own_bytes(&rows.unwrap().slice(1, 2)), 2 * (16 + 100));
+}

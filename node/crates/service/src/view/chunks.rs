@@ -39,6 +39,9 @@ fn slice_bytes(values: &dyn Array) -> usize {
             let lists = values.as_list::<i64>().iter().flatten();
             lists.map(|list| size_of::<i64>() + slice_bytes(list.as_ref())).sum()
         }
+        DataType::Utf8View => {
+            size_of::<u128>() * values.len() + values.as_string_view().total_buffer_bytes_used()
+        }
         DataType::Map(..) => of_lists(values.as_map().value_offsets(), values.as_map().entries()),
         DataType::FixedSizeList(..) => slice_bytes(values.as_fixed_size_list().values().as_ref()),
         DataType::Struct(_) => {

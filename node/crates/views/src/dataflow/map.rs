@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, RecordBatch};
+use arrow::array::{ArrayRef, AsArray, RecordBatch, StringViewArray};
 use arrow::datatypes::SchemaRef;
 
 use super::changes::Changes;
@@ -71,7 +71,8 @@ pub(super) fn project(
     let computed =
         columns.iter().zip(output.rows.columns()).filter(|(column, _)| !column.is_trivial());
     for (_, values) in computed {
-        context.spend(values.to_data().get_slice_memory_size()?)?;
+        let texts = values.as_string_view_opt().map_or(0, StringViewArray::total_buffer_bytes_used);
+        context.spend(values.to_data().get_slice_memory_size()? + texts)?;
     }
     Ok(output)
 }
