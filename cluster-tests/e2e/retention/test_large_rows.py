@@ -1,10 +1,10 @@
-"""The memory budget holds for a result whose large rows differ only at their end."""
+"""The memory budget holds for large rows."""
 
-import re
 import unittest
-from pathlib import Path
 
 from federation.servers import Node
+
+from .test_large_windows import memory_kb
 
 WORDS = """CREATE MATERIALIZED VIEW words AS
     SELECT id, body, unnest(string_to_array(body, ' ')) AS word FROM mail"""
@@ -20,7 +20,15 @@ class LargeRows(unittest.TestCase):
             node.sql(WORDS)
             node.sql(f"INSERT INTO mail VALUES (1, '{' '.join(words)}')")
             found = node.sql("SELECT word FROM words")
-            status = Path(f"/proc/{node.process.pid}/status").read_text()
+            peak_kb = memory_kb(node, "VmHWM")
         self.assertEqual(sorted(found), [(word,) for word in words])
-        [peak_kb] = re.findall(r"VmHWM:\s+(\d+)", status)
-        self.assertLess(int(peak_kb) / 1000, 1.5 * BUDGET_MB)
+        self.assertLess(peak_kb / 1000, 1.5 * BUDGET_MB)
+
+    def test_a_new_view_reads_a_table_of_large_texts(self) -> None:
+        node = self.enterContext(Node("--memory-bytes=512MiB", "--query-timeout=10m"))
+        node.sql("CREATE TABLE mail (id INT PRIMARY KEY, body TEXT)")
+        for number in range(70):
+            node.sql(f"INSERT INTO mail VALUES ({number}, repeat(md5('{number}'), 94000))")
+        node.sql("CREATE MATERIALIZED VIEW v AS SELECT id, length(body) AS n FROM mail")
+        self.assertEqual(node.sql("SELECT count(*) FROM v WHERE n = 3008000"), [(70,)])
+        self.assertLess(memory_kb(node, "VmHWM") - memory_kb(node, "RssFile"), 512 * 1024)

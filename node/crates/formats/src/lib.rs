@@ -14,6 +14,7 @@
 //! 5. [`sql`]: utilities for SQL text.
 #![forbid(unsafe_code)]
 
+pub mod batch_size;
 pub mod calendar;
 pub mod columns;
 pub mod files;

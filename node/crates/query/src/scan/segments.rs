@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use alluvium_dataflow::copies::blocking;
 use alluvium_dataflow::pins::ReadRange;
+use alluvium_formats::batch_size::batch_rows;
 use alluvium_sql::error::SqlError;
 use bytes::Bytes;
 use datafusion::datasource::listing::PartitionedFile;
@@ -63,6 +64,21 @@ impl Footers {
             })
             .build();
         Footers { cache }
+    }
+
+    /// Returns the number of rows to decode at once from a segment, unless it cannot be read.
+    pub(crate) async fn batch_rows(self: &Arc<Self>, segment: &SegmentPin) -> Option<usize> {
+        let path: &Path = &segment.path;
+        if let Some(footer) = self.cache.get(path) {
+            return Some(batch_rows(&footer));
+        }
+        let mut reader = SegmentReader {
+            metrics: ParquetFileMetrics::new(0, "", &ExecutionPlanMetricsSet::new()),
+            footers: Arc::clone(self),
+            segment: segment.clone(),
+            file: Arc::new(segment.guard.open(path).ok()?),
+        };
+        self.get(&mut reader).await.ok().as_deref().map(batch_rows)
     }
 
     /// Returns the footer of a segment, parsing it on a cache miss.

@@ -4,6 +4,7 @@
 //! order.
 
 use alluvium_core::ids::Offset;
+use alluvium_formats::batch_size::batch_rows;
 use alluvium_formats::layout::{Layout, LayoutError};
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::{Int64Type, SchemaRef};
@@ -15,9 +16,6 @@ use parquet::arrow::arrow_reader::{
 use super::encode::OFFSET;
 use super::{Segment, schema};
 use crate::error::StoreError;
-
-/// Rows per batch.
-const BATCH_ROWS: usize = 8_192;
 
 /// An iterator over the events of a segment, in batches.
 pub struct SegmentRows<'a> {
@@ -46,9 +44,10 @@ pub(crate) fn rows<'a>(
     let found =
         schema::of_file(&metadata, layout).map_err(|error| segment.corrupt(&error.to_string()))?;
     let options = ArrowReaderOptions::new().with_schema(SchemaRef::clone(&found));
+    let batch_size = batch_rows(&metadata);
     let reader = ArrowReaderMetadata::try_new(metadata, options)
         .map(|metadata| ParquetRecordBatchReaderBuilder::new_with_metadata(file, metadata))
-        .and_then(|builder| builder.with_batch_size(BATCH_ROWS).build())
+        .and_then(|builder| builder.with_batch_size(batch_size).build())
         .map_err(|error| segment.corrupt(&error.to_string()))?;
     let left = segment.event_count();
     Ok(SegmentRows { segment, layout, found, reader, next: segment.first, left, ended: false })

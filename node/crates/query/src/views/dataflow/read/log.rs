@@ -38,9 +38,18 @@ impl Log<'_> {
         snapshot: ReadSnapshot,
         columns: &[usize],
     ) -> Result<SendableRecordBatchStream, SqlError> {
+        // A reader can stop at its budget only between batches, so large events need small ones.
+        let mut task = TaskContext::from(self.session);
+        for part in &snapshot.segments {
+            let rows = self.footers.batch_rows(&part.segment).await;
+            if let Some(rows) = rows.filter(|rows| *rows < task.session_config().batch_size()) {
+                task =
+                    task.with_session_config(self.session.config().clone().with_batch_size(rows));
+            }
+        }
         let footers = Arc::clone(self.footers);
         let table = StreamTable::new(stream, HiddenColumns::Included, snapshot, footers);
         let plan = table.scan(self.session, Some(&columns.to_vec()), &[], None).await?;
-        Ok(execute_stream(plan, Arc::new(TaskContext::from(self.session)))?)
+        Ok(execute_stream(plan, Arc::new(task))?)
     }
 }
