@@ -4,7 +4,8 @@ use crate::world::World;
 
 /// A zone, a window, its last second, and the time at which it must be final.
 /// The clock of a test begins in 1970, and no watermark passes that.
-const WINDOWS: [[&str; 4]; 10] = [
+const WINDOWS: [[&str; 4]; 11] = [
+    ["UTC", "tumble(at, INTERVAL '1 month')", "1967-02-28 23:59:59", "1967-03-01"],
     ["UTC", "date_trunc('month', at)", "1967-02-28 23:59:59", "1967-03-01"],
     ["UTC", "date_trunc('month', at)", "1968-02-29 23:59:59", "1968-03-01"],
     ["UTC", "date_trunc('month', at)::date", "1967-01-31 23:59:59", "1967-02-01"],
@@ -47,4 +48,17 @@ async fn a_window_is_final_at_its_end_and_not_before() {
             }
         }
     }
+}
+
+#[tokio::test]
+async fn a_day_is_compared_with_the_one_before_once_it_is_final() {
+    let world = World::new();
+    world.csv("CREATE STREAM s (at TIMESTAMPTZ) WITH (event_time = 'at', partitions = 1)").await;
+    let view = "CREATE MATERIALIZED VIEW v AS SELECT w, n - lag(n) OVER (ORDER BY w) AS more
+        FROM (SELECT at::date AS w, count(*) AS n FROM s GROUP BY 1) d EMIT FINAL";
+    assert!(world.run(view).await.unwrap().notices.concat().contains("out of order"));
+    for day in [1, 2, 2, 3] {
+        world.csv(&format!("INSERT INTO s VALUES ('1967-05-0{day} 12:00:00Z')")).await;
+    }
+    assert_eq!(world.rows("SELECT * FROM v ORDER BY w").await, "1967-05-01,\n1967-05-02,1\n");
 }

@@ -87,6 +87,8 @@ async fn a_view_equals_its_query_as_time_passes() {
         counts_where("at < date_add(now(), -(customer * INTERVAL '1 hour'), 'Europe/Oslo')"),
         counts_where("now() - at > customer * INTERVAL '1 day'"),
         counts_where("extract(epoch FROM now() - at) <= 7200"),
+        counts_where("extract(epoch FROM now() - at) > customer * 3600"),
+        counts_where("current_date - at::date < 7"),
         "SELECT id, count(*) AS n FROM customers JOIN orders \
          ON customer = id AND at + id * INTERVAL '1 hour' < now() GROUP BY 1"
             .into(),

@@ -161,6 +161,19 @@ pub(super) fn outgrowth_notice(name: &str, compiled: &CompiledView) -> Option<St
     })
 }
 
+/// Returns the warning for a dataflow that got a horizon without any delay from `EMIT FINAL`.
+pub(super) fn disorder_notice(view: &ViewDefinition, compiled: &CompiledView) -> Option<String> {
+    let options = &view.options;
+    let has_no_delay = options.horizon_delay()?.is_zero() && options.lateness.is_zero();
+    (has_no_delay && options.final_after.is_none() && compiled.dataflow.is_some()).then(|| {
+        format!(
+            "view \"{}\" ignores each event that comes out of order in its partition, even within \
+             an open window: set final_after to the delay that events may have",
+            view.name
+        )
+    })
+}
+
 /// Returns true if reading these relations scans a stream or table, and not only stored views.
 fn scans_events(reads: &[String], views: &ViewCatalog) -> bool {
     below(reads, views, |view| !view.has_state()).iter().any(|name| !views.contains_key(*name))

@@ -168,6 +168,7 @@ pub(crate) async fn create_view(
     done.notices.extend(growth::offset_notice(&definition, &catalog));
     done.notices.extend(finality_notice(&definition, &compiled));
     done.notices.extend(compiled.dataflow.iter().flat_map(|plan| temporal_readers::notices(plan)));
+    done.notices.extend(maintenance::disorder_notice(&definition, &compiled));
     done.notices.extend(maintenance::outgrowth_notice(&name, &compiled));
     if compiled.is_outdated {
         done.notices.push(outdated_notice(&name));

@@ -2,12 +2,12 @@
 //! time on its own side.
 
 use alluvium_functions::time::functions::{
-    ADD, DIFFERENCE_INTERVAL, INTERVAL_LENGTH, JUSTIFY_INTERVAL, MULTIPLY,
+    ADD, DATE_MINUS, DIFFERENCE_INTERVAL, INTERVAL_LENGTH, JUSTIFY_INTERVAL, MULTIPLY,
 };
 use arrow::datatypes::{DataType, IntervalMonthDayNano};
 use datafusion::common::ScalarValue;
 use datafusion::execution::{FunctionRegistry, SessionState};
-use datafusion::logical_expr::{BinaryExpr, Expr, Operator, lit};
+use datafusion::logical_expr::{BinaryExpr, Expr, Operator, cast, lit};
 
 /// The days of a month, where intervals are compared.
 const MONTH_DAYS: i32 = 30;
@@ -24,14 +24,28 @@ pub(super) struct ComparedAge<'a> {
 }
 
 impl<'a> ComparedAge<'a> {
-    /// Recognizes the two sides of such a comparison, in intervals or in whole seconds.
+    /// Recognizes the two sides of such a comparison, in days, intervals or seconds.
     pub fn of(
         difference: &'a Expr,
         length: &Expr,
         state: &SessionState,
     ) -> Option<ComparedAge<'a>> {
+        if let Expr::ScalarFunction(call) = difference
+            && let [later, earlier] = call.args.as_slice()
+            && call.name() == DATE_MINUS.name()
+        {
+            let days = length.as_literal().filter(|days| days.data_type().is_integer())?;
+            let days = i32::try_from(days.cast_to(&DataType::Int32).ok()?).ok()?;
+            let length = lit(ScalarValue::new_interval_mdn(0, days, 0));
+            return Some(ComparedAge { later, earlier, length });
+        }
         let (difference, length) = match (epoch_of(difference), length) {
-            (Some(interval), _) => (interval, lit(whole_seconds(length.as_literal()?)?)),
+            (Some(interval), Expr::Literal(seconds, _)) => (interval, lit(whole_seconds(seconds)?)),
+            (Some(interval), seconds) => {
+                let second = lit(ScalarValue::new_interval_mdn(0, 0, 1_000_000_000));
+                let factors = vec![second, cast(seconds.clone(), DataType::Float64)];
+                (interval, state.udf(MULTIPLY.name()).ok()?.call(factors))
+            }
             (None, Expr::Literal(length, _)) => (difference, lit(length_of(length)?)),
             (None, Expr::ScalarFunction(call)) if call.name() == JUSTIFY_INTERVAL.name() => {
                 (difference, state.udf(INTERVAL_LENGTH.name()).ok()?.call(call.args.clone()))

@@ -24,6 +24,7 @@ pub(super) fn move_of<'a>(call: &'a ScalarFunction, columns: &DFSchema) -> Optio
         [unit, time, zone @ ..] if name == "date_trunc" => {
             Some((time, 1 - period_named(unit)?.longest() - clock_change(zone)?, 0))
         }
+        [time, size] if name == "tumble" => Some((time, 1 - period_lasting(size)?.longest(), 0)),
         [time, length, zone @ ..] if name == ADD.name() => {
             let (least, most) = lengths_of(length)?;
             let change = clock_change(zone)?;
@@ -77,6 +78,7 @@ pub(super) fn period_of(
         Expr::ScalarFunction(call) if call.name() == "date_trunc" => {
             period_named(call.args.first()?)
         }
+        Expr::ScalarFunction(call) if call.name() == "tumble" => period_lasting(call.args.get(1)?),
         other => periods[column_of(other, columns)?],
     }
 }
@@ -109,6 +111,13 @@ fn period_named(unit: &Expr) -> Option<Period> {
         "year" => Some(Period::Year),
         _ => None,
     }
+}
+
+fn period_lasting(size: &Expr) -> Option<Period> {
+    let lasts = |period: &Period| {
+        size.as_literal() == Some(&ScalarValue::new_interval_mdn(*period as i32, 0, 0))
+    };
+    [Period::Month, Period::Quarter, Period::Year].into_iter().find(lasts)
 }
 
 /// Returns the most by which the clocks change in the optional zone of a call.

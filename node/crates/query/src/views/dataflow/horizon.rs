@@ -219,7 +219,7 @@ fn never_final(operator: &str) -> SqlError {
     SqlError::invalid(format!(
         "retention and EMIT FINAL need rows that the watermark makes final, but no column of \
          {operator} tells when that is: group, partition or join by a window or range of the event \
-         time and select that time, join a table FOR SYSTEM_TIME AS OF before you group, or \
-         remove the option"
+         time (b.at BETWEEN a.at AND a.at + INTERVAL '1 hour') and select that time, join a table \
+         FOR SYSTEM_TIME AS OF before you group, or remove the option"
     ))
 }

@@ -72,13 +72,18 @@ impl Bounds {
         let SortedWindow { partition, time, reads, shown } = window;
         let (column, order) = time;
         let node = output.node;
-        if !is_time(input.schema.field(column).data_type()) {
-            return Ok(());
-        }
         let Some((lag, _)) = self.least_lag(input, &[column]) else { return Ok(()) };
 
         // A row without a time can come whenever it likes, so it must sort at the late end too.
         if order.descending != order.nulls_first {
+            return Ok(());
+        }
+
+        // Rows in the order of a date can become final, but only a timestamp frees them.
+        if !is_time(input.schema.field(column).data_type()) {
+            if column < shown && reads.alters_back(order.descending) == Some(0) {
+                self.nodes[node].lags[column] = Some(lag);
+            }
             return Ok(());
         }
         if !order.descending {

@@ -184,9 +184,11 @@ fn oriented(
     };
     let is_separate = !ViewClock::is_in(&value) && !threshold.any_column_refs();
     // The equivalence fails for times of day, which wrap around, and for unjustified intervals.
-    let is_timestamp =
-        matches!(threshold.get_type(&DFSchema::empty()), Ok(DataType::Timestamp(..)));
-    (is_separate && is_timestamp).then(|| binary_expr(value, operator, threshold))
+    let is_time = matches!(
+        threshold.get_type(&DFSchema::empty()),
+        Ok(DataType::Timestamp(..) | DataType::Date32)
+    );
+    (is_separate && is_time).then(|| binary_expr(value, operator, threshold))
 }
 
 fn column_name(number: usize) -> String {
