@@ -208,8 +208,8 @@ impl Starting<'_> {
         let memory_bytes = self.config.memory.dataflow_bytes;
         let dataflows = Dataflows::new(Arc::new(DataflowStores(self.store.clone())), memory_bytes);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let dataflows =
-            dataflows.with_cores(cores).with_hot_bytes(self.config.memory.hot_state_bytes);
+        let dataflows = dataflows.with_cores(cores).with_room_for_large_rows();
+        let dataflows = dataflows.with_hot_bytes(self.config.memory.hot_state_bytes);
         let dataflows = Arc::new(dataflows.with_clock(Arc::new(Stopwatch::start())));
         let started = self.finish(identity, parts, guard, syncs, dataflows.clone())?;
         spawn_upkeep(&started.node, dataflows, io.handle());

@@ -17,7 +17,7 @@ use arrow::array::{ArrayRef, RecordBatch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, Semaphore, mpsc, watch};
 
-use super::feed::{Backlog, Feed, Joining};
+use super::feed::{BACKLOG_BYTES_MAX, Backlog, Feed, Joining};
 use super::fork::Fork;
 use super::hot::{Caches, Ticket};
 use super::input_reads::Aim;
@@ -202,6 +202,20 @@ impl Dataflows {
     #[must_use]
     pub fn with_cores(self, cores: usize) -> Dataflows {
         Dataflows { steps: StepPermits::new(self.step_bytes_max, cores), ..self }
+    }
+
+    /// Lets a few large rows wait for subscribers, however small the memory is.
+    #[must_use]
+    pub fn with_room_for_large_rows(self) -> Dataflows {
+        Dataflows {
+            backlog: Backlog::new(self.backlog.bytes_max.max(BACKLOG_BYTES_MAX / 2)),
+            ..self
+        }
+    }
+
+    /// Returns the limit of the changes that a feed gathers from the shards of a view.
+    pub(crate) fn gathered_bytes_max(&self) -> usize {
+        self.step_bytes_max.max(self.backlog.bytes_max).min(BACKLOG_BYTES_MAX)
     }
 
     /// Keeps hot state in this much further memory between steps.

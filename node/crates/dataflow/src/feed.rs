@@ -67,7 +67,7 @@ pub(crate) struct Joining {
 /// The changes that wait for the subscribers of all copies.
 #[derive(Debug)]
 pub struct Backlog {
-    bytes_max: usize,
+    pub(crate) bytes_max: usize,
     bytes: AtomicUsize,
     queues: Mutex<Vec<Weak<Queue>>>,
 }

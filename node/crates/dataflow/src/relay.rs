@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::request::{Frontiers, includes, merge};
 use super::shards::{ShardUpdates, Shards};
 use crate::copies::{Dataflows, blocking};
-use crate::feed::{BACKLOG_BYTES_MAX, Feed, Joining, Update, Updates};
+use crate::feed::{Feed, Joining, Update, Updates};
 use crate::routing::Key;
 use crate::rows::Batches;
 
@@ -105,7 +105,7 @@ pub async fn subscribe(
             changes: Vec::new(),
             dropped: Vec::new(),
             bytes: 0,
-            bytes_max: BACKLOG_BYTES_MAX.min(dataflows.step_bytes_max),
+            bytes_max: dataflows.gathered_bytes_max(),
         };
         let (mut feed, (joins, joining)) = (Feed::default(), mpsc::unbounded_channel());
         let updates = feed.subscribe_to(key, &dataflows.backlog);

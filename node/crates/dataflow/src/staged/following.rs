@@ -15,7 +15,7 @@ use futures::future::try_join_all;
 use tokio::time::timeout;
 
 use crate::copies::blocking;
-use crate::feed::{BACKLOG_BYTES_MAX, Feed, Update, Updates};
+use crate::feed::{Feed, Update, Updates};
 use crate::maintainer::changed;
 use crate::pins::FragmentOutput;
 use crate::remote::RemoteRows;
@@ -78,7 +78,7 @@ impl Shards {
             changes: Vec::new(),
             dropped: Vec::new(),
             bytes: 0,
-            bytes_max: BACKLOG_BYTES_MAX.min(dataflows.step_bytes_max),
+            bytes_max: dataflows.gathered_bytes_max(),
         };
         let updates = follower.feed.subscribe_to(key, &dataflows.backlog);
         tokio::spawn(async move {
