@@ -6,6 +6,7 @@
 pub(crate) mod append;
 mod backup;
 mod boundaries;
+mod changes;
 mod closing;
 pub mod forward;
 mod handle;

@@ -17,7 +17,7 @@ use crate::peer::scan::RemoteRows;
 use crate::peer::{PeerError, PeerResponse};
 
 /// The interval at which a node without a replica looks for the successor of a silent owner.
-const SUCCESSOR_INTERVAL: Duration = Duration::from_millis(300);
+pub(super) const SUCCESSOR_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The delay between attempts, cut short by a cluster change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

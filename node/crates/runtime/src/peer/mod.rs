@@ -4,6 +4,7 @@
 //! not an error.
 
 pub mod backup;
+pub(crate) mod changes;
 pub mod convert;
 mod holds;
 pub mod scan;
@@ -74,6 +75,8 @@ pub enum Route {
     Calls,
     /// Plan fragment results. They stall when their consumer does, and must not block other calls.
     Fragments,
+    /// Requests that are held until a partition changes. They must not use up the others' streams.
+    Waits,
 }
 
 impl Route {
@@ -81,7 +84,7 @@ impl Route {
     /// leave capacity for the others.
     fn windows(self) -> (u32, u32) {
         match self {
-            Route::Link | Route::Calls => (8 << 20, 16 << 20),
+            Route::Link | Route::Calls | Route::Waits => (8 << 20, 16 << 20),
             // The largest connection window that HTTP/2 allows.
             Route::Fragments => (1 << 20, (1 << 31) - 1),
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use alluvium_base::{clock, trace};
 use alluvium_core::growth::Routing;
-use alluvium_core::ids::{Epoch, GroupId, NodeId, ProducerId, SegmentId, Term};
+use alluvium_core::ids::{Epoch, GroupId, NodeId, Offset, ProducerId, SegmentId, Term};
 use alluvium_core::meta::{MetaCommand, MetaOutcome};
 use alluvium_core::replica::Envelope;
 use alluvium_core::time::Time;
@@ -277,6 +277,23 @@ impl Peer for PeerService {
         let frontiers = groups.map(|group| cuts::frontier(&context.streams, GroupId(group), time));
         let groups = futures::future::join_all(frontiers).await;
         Ok(Response::new(proto::FrontierResponse { groups }))
+    }
+
+    async fn await_change(
+        &self,
+        request: Request<proto::AwaitChangeRequest>,
+    ) -> Result<Response<proto::AwaitChangeResponse>, Status> {
+        let caller = caller(&request);
+        let request = request.into_inner();
+        let context = self.authorize_request(request.to.as_ref(), caller.as_ref())?;
+        let Some(partition) = context.streams.partition(GroupId(request.group)) else {
+            return Err(Status::unavailable("the partition is not known here"));
+        };
+        let known = request.owned.map(|owned| Offset(owned.start)..Offset(owned.end));
+        let Some(has_changed) = partition.change_here(known).await else {
+            return Err(Status::unavailable("no replica of the partition runs here"));
+        };
+        Ok(Response::new(proto::AwaitChangeResponse { has_changed }))
     }
 
     type ScanStream = ResponseStream<proto::ScanResponse>;

@@ -1,4 +1,7 @@
 //! Follows the ends of partitions that have no replica on this node.
+//!
+//! The owner is polled while the offsets change. Once two responses are equal, the poller sleeps
+//! until [`PartitionHandle::remote_change`] wakes it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -10,11 +13,12 @@ use alluvium_core::ids::{GroupId, Offset};
 use alluvium_runtime::partition::PartitionHandle;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
 
-/// The interval at which an owner is asked while a subscriber waits for its events.
+/// The shortest interval at which an owner is asked while a subscriber waits for its events.
 const URGENT_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The interval at other times.
+/// The shortest interval at other times.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// One poller for each remote partition that has readers, however many they are.
@@ -74,25 +78,53 @@ impl Poller {
     /// Asks the owner until that fails or no reader is left.
     async fn run(&self, handle: &PartitionHandle) {
         let (age, mut patient_at) = (Stopwatch::start(), Duration::ZERO);
-        while let Ok(found) = handle.remote_ends().await {
+        let mut previous = None;
+        while let Ok(ends) = handle.remote_ends().await {
+            let found = ends.start..ends.end;
+
             // One subscriber must not make all other readers take small steps.
             let is_urgent = !self.urgent.is_closed();
             if !is_urgent || patient_at <= age.elapsed() {
-                publish(&self.patient, found.start..found.end);
+                publish(&self.patient, found.clone());
                 patient_at = age.elapsed() + POLL_INTERVAL;
             }
-            if is_urgent {
-                publish(&self.urgent, found.start..found.end);
-                tokio::time::sleep(URGENT_INTERVAL).await;
-                continue;
-            }
-            if self.patient.is_closed() {
+            if !is_urgent && self.patient.is_closed() {
                 return;
+            }
+
+            let is_idle = previous.as_ref() == Some(&found);
+            previous = Some(found.clone());
+            let change = async {
+                if is_idle {
+                    Box::pin(handle.remote_change(found.clone())).await;
+                }
+            };
+            if is_urgent {
+                publish(&self.urgent, found.clone());
+                let is_withheld = *self.patient.borrow() != found;
+                let patient_in = patient_at.saturating_sub(age.elapsed());
+                let pause = sleep(URGENT_INTERVAL);
+                tokio::select! {
+                    () = change => {}
+                    () = self.urgent.closed() => {}
+                    () = sleep(patient_in), if is_withheld => {}
+                }
+                pause.await;
+                continue;
             }
 
             // The next urgent reader must not begin with outdated offsets.
             publish(&self.urgent, Range::default());
-            let _timed_out = tokio::time::timeout(POLL_INTERVAL, self.hurry.notified()).await;
+            let pause = sleep(POLL_INTERVAL);
+            tokio::select! {
+                () = change => {}
+                () = self.patient.closed() => {}
+                () = self.hurry.notified() => continue,
+            }
+            tokio::select! {
+                () = pause => {}
+                () = self.hurry.notified() => {}
+            }
         }
     }
 }
