@@ -58,8 +58,10 @@ pub(crate) struct ViewWrites {
     pub(crate) quarantined: Mutex<BTreeMap<ViewPartitionId, u64>>,
     /// The start time of the last flush, from [`crate::Clock::elapsed`].
     pub(crate) flushed_at_micros: AtomicU64,
-    /// The size of the long keys that were written since the last flush for their sake.
+    /// The memory of the long keys that were written since the last flush for their sake.
     pub(crate) long_key_bytes: AtomicUsize,
+    /// The checksums of the first bytes of those keys.
+    pub(crate) long_key_heads: Mutex<BTreeSet<u32>>,
     pub(crate) snapshots: OpenSnapshots,
 }
 

@@ -11,6 +11,7 @@
 //! checkpoints; a value is returned only unchanged and under the key that it was written with.
 
 mod cursor;
+mod large_entries;
 mod long_keys;
 mod rows;
 mod snapshot;
@@ -27,7 +28,6 @@ use std::time::Duration;
 use alluvium_core::ids::{Offset, ViewId};
 use rocksdb::WriteBatch;
 
-use self::long_keys::long_key_bytes;
 use self::snapshot::OwnedSnapshot;
 use crate::error::StoreError;
 use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
@@ -173,7 +173,7 @@ impl ViewStates {
         }
         let puts = checkpoint.puts.iter().map(|(group, _)| group);
         let keys = puts.chain(checkpoint.deletes).chain(checkpoint.values);
-        self.flush_long_keys(keys.map(Vec::as_slice).filter_map(long_key_bytes).sum())?;
+        self.flush_long_keys(self.note_long_keys(keys))?;
         self.flush_if_due()
     }
 

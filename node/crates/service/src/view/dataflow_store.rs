@@ -114,6 +114,7 @@ impl StateStore for DataflowStore {
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
         let Writes { puts, deletes } = writes;
         let checkpoint = ViewCheckpoint { row: progress, puts, deletes, ..Default::default() };
+        self.states.pace_large_entries(&checkpoint);
         self.states.write(self.place, checkpoint).map_err(|error| self.failed(&error))
     }
 

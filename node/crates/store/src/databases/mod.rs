@@ -368,6 +368,11 @@ impl Databases {
             .map_err(self.failed(Database::State, "drop files of the state database"))
     }
 
+    /// Returns the number of files in level 0 of the state database.
+    pub(crate) fn uncompacted_state_files(&self) -> u64 {
+        self.state.property_int_value("rocksdb.num-files-at-level0").ok().flatten().unwrap_or(0)
+    }
+
     /// Returns the total size of all memtables.
     pub(crate) fn memtable_bytes(&self) -> u64 {
         self.memtables.get_usage() as u64

@@ -12,7 +12,6 @@ use std::ops::ControlFlow;
 
 use rocksdb::WriteBatch;
 
-use super::long_keys::long_key_bytes;
 use super::{GROUP, QUARANTINE, ROW, VALUE, ViewCheckpoint, ViewStates, checked_state, delete_all};
 use crate::error::StoreError;
 use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
@@ -184,7 +183,7 @@ impl ViewImport {
             let expected = self.row_count;
             return Err(self.invalid(format!("row {} comes after {expected}", chunk.preceding)));
         }
-        let long_bytes = chunk.rows.iter().filter_map(|(key, _)| long_key_bytes(key)).sum();
+        let long_bytes = self.states.note_long_keys(chunk.rows.iter().map(|(key, _)| key));
         let mut batch = WriteBatch::default();
         for (key, value) in chunk.rows {
             if key <= self.last_key || self.row.is_some() {
