@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use alluvium_query::ErrorKind::Unavailable;
+
 use crate::view_properties::Rng;
 use crate::world::World;
 
@@ -252,4 +254,20 @@ async fn a_view_of_an_older_cluster_version_keeps_its_larger_frames() {
         world.csv(&format!("INSERT INTO s VALUES ({time}, repeat('x', 3000000))")).await;
     }
     assert_eq!(sorted(&world, "TABLE v").await, ["1,1", "2,2", "3,3"]);
+}
+
+#[tokio::test]
+async fn a_view_of_an_older_cluster_version_stops_at_a_frame_that_exceeds_its_node() {
+    let world = World::new();
+    world.host.restart_dataflows(MEMORY, 1_000);
+    *world.host.older_version.lock() = Some(10);
+    let script = "CREATE STREAM s (t INT, body TEXT);
+        CREATE MATERIALIZED VIEW v AS SELECT t, cardinality(array_agg(body) OVER w) FROM s
+        WINDOW w AS (ORDER BY t ROWS BETWEEN UNBOUNDED PRECEDING AND UNBOUNDED FOLLOWING)";
+    world.script(script).await;
+    *world.host.older_version.lock() = None;
+    for time in 1..=12 {
+        world.csv(&format!("INSERT INTO s VALUES ({time}, repeat('x', 3000000))")).await;
+    }
+    world.assert_fails("TABLE v", Unavailable, "a window frame need too much memory").await;
 }

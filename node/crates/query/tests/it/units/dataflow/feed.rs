@@ -2,9 +2,11 @@
 
 use std::sync::Arc;
 
+use alluvium_dataflow::copies::Dataflows;
 use alluvium_dataflow::feed::{Backlog, Feed, Update, Updates};
 use alluvium_dataflow::request::{decode_update, encode_update};
 use alluvium_dataflow::routing::Key;
+use alluvium_query::testing::MemStores;
 use alluvium_views::dataflow::Changes;
 use alluvium_views::fold::{Evaluate, EvaluateError};
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
@@ -89,6 +91,23 @@ fn the_slowest_subscriber_of_any_copy_is_cut_off_when_the_budget_is_used_up() {
     assert_eq!(backlog.bytes(), 0);
     drop(busy);
     assert!(matches!(quick.next().now_or_never(), Some(None)));
+}
+
+#[test]
+fn a_few_large_rows_can_wait_however_small_the_memory_is() {
+    // Each update has 3 MB.
+    let values: ArrayRef = Arc::new(Int64Array::from(vec![7; 375_000]));
+    let rows = RecordBatch::try_from_iter([("n", values)]).unwrap();
+    let update = Update::Rows(Arc::new(Changes { rows, weights: vec![1; 375_000] }));
+    for (memory, count, fits) in [(1 << 20, 11, true), (1 << 20, 13, false), (1 << 30, 13, true)] {
+        let stores = Arc::new(MemStores::default());
+        let dataflows = Dataflows::new(stores, memory).with_room_for_large_rows();
+        let mut feed = Feed::default();
+        let mut updates = feed.subscribe(&dataflows.backlog);
+        (0..count).for_each(|_| feed.send(|| update.clone()));
+        let first = updates.next().now_or_never();
+        assert_eq!(matches!(first, Some(Some(Update::Rows(_)))), fits, "{count} in {memory}");
+    }
 }
 
 #[test]
