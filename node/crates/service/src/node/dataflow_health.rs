@@ -54,7 +54,8 @@ impl Node {
                 let lag = Lag::of(&self.streams, &status, self.cluster.clock().physical());
                 health.is_parked |= status.error.is_some();
                 health.lag_events = health.lag_events.max(lag.events);
-                if is_built {
+                // A copy can end its backfill, and then park before it has told the catalog.
+                if is_built || status.is_built {
                     health.delay = health.delay.max(lag.delay(&status));
                 }
             }
