@@ -38,24 +38,6 @@ class Measures(FoldCase):
         error = node.error(f"CREATE OR REPLACE MATERIALIZED VIEW lifetime {narrower}")
         self.assertIn("accept_history_loss", error)
 
-    def test_a_measure_that_needs_a_dataflow_goes_into_a_second_view(self) -> None:
-        [node] = self.start(1)
-        node.sql("""CREATE MATERIALIZED VIEW other AS
-            SELECT customer, median(cents) AS middle FROM orders GROUP BY customer""")
-        node.sql("""CREATE VIEW joined AS SELECT a.customer, b.middle, a.n, a.cents
-            FROM lifetime a LEFT JOIN other b ON a.customer IS NOT DISTINCT FROM b.customer""")
-        node.sql("INSERT INTO orders VALUES (NULL, 1, 7, now())")
-        self.assert_view(node, "joined", *ROWS, (None, 7, 1, 7))
-        with killed(node):
-            pass
-        node.sql(f"DELETE FROM orders WHERE customer = '{ANN}'")
-        self.assert_view(node, "joined", *ROWS[1:], (None, 7, 1, 7))
-
-        node.sql("DROP VIEW joined")
-        wider = WIDER.replace("max(", "median(")
-        error = node.error(f"CREATE OR REPLACE MATERIALIZED VIEW lifetime {wider}")
-        self.assertIn("FROM lifetime a LEFT JOIN other b", error)
-
     def test_a_large_set_of_distinct_values_moves_with_its_aggregate(self) -> None:
         items = "count(DISTINCT item) AS items FROM orders GROUP BY customer"
         [node] = self.start(1, variety=f"SELECT customer, {items}")

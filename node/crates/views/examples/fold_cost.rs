@@ -128,6 +128,7 @@ fn definition(text: bool) -> Arc<Definition> {
             },
             arguments: if is_count { Vec::new() } else { vec![Arc::clone(&value)] },
             filter: None,
+            collector: None,
         }
     };
     let schema = schema(text);

@@ -19,6 +19,7 @@ pub mod aggregate;
 mod bytes_column;
 pub mod dataflow;
 pub mod fingerprint;
+mod floats;
 pub mod fold;
 pub mod group;
 pub mod kernels;

@@ -199,7 +199,7 @@ impl ViewCompiler {
         Ok(ViewCompiler { inner: Arc::new(base) })
     }
 
-    /// Compiles a definition, ignoring its name, `reads` and `folds`.
+    /// Compiles a definition, ignoring its name and `reads`. `folds` asks for a fold.
     ///
     /// # Errors
     /// Fails if the text is not a query, references an unknown object or is not supported as a
@@ -408,7 +408,7 @@ impl Base {
             _ if is_temporal => as_dataflow(),
             Shape::General => as_dataflow(),
             Shape::Fold(part) => {
-                match maintained_part::build(&state, &part, &task.definition.options) {
+                match maintained_part::build(&state, &part, task.definition) {
                     Ok(built) if has_final_sessions(&built, task.definition) => as_dataflow(),
                     Ok(built) => Self::finishing(&state, plan, &part, built, reads),
                     // A dataflow may do what a fold cannot, such as a subquery below the aggregate.

@@ -4,6 +4,7 @@
 use alluvium_core::stream::Stream;
 use alluvium_dataflow::bound::StateBound;
 use alluvium_dataflow::plan::DataflowPlan;
+use alluvium_views::aggregate::COLLECTED_MIB_MAX;
 use alluvium_views::dataflow::SortKey;
 use alluvium_views::fold::{Definition, WindowKind};
 use datafusion::logical_expr::LogicalPlan;
@@ -70,17 +71,31 @@ pub(crate) fn maintained(built: &MaintainedPart) -> Vec<ExplainRow> {
     } else {
         add(format!("group by {}", built.texts.groups.join(", ")), &merged);
     }
-    for aggregate in &built.texts.aggregates {
-        add(format!("aggregate {aggregate}"), "its state is updated with each event");
+    for (aggregate, column) in built.texts.aggregates.iter().zip(&built.definition.aggregates) {
+        let why = match column.collector {
+            Some(_) => format!("it {}", collection_text()),
+            None => "its state is updated with each event".into(),
+        };
+        add(format!("aggregate {aggregate}"), &why);
     }
     rows
+}
+
+/// States the cost and the limit of an aggregate of a fold that collects its values.
+pub(crate) fn collection_text() -> String {
+    format!(
+        "keeps all values of a group, which each read sorts, and is NULL for a group with more \
+         than {COLLECTED_MIB_MAX} MiB of them"
+    )
 }
 
 /// Returns what bounds the groups of a fold, and their distinct values.
 pub(crate) fn fold_bound(fold: &Definition) -> StateBound {
     if fold.options.retention.is_some() {
         StateBound::Retention
-    } else if fold.groups.is_empty() && !fold.aggregates.iter().any(|it| it.call.distinct) {
+    } else if fold.groups.is_empty()
+        && !fold.aggregates.iter().any(|it| it.call.distinct || it.collector.is_some())
+    {
         StateBound::Query
     } else {
         StateBound::Nothing

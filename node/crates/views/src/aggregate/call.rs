@@ -2,14 +2,17 @@
 
 use std::fmt::Debug;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use arrow::array::ArrowPrimitiveType;
 use arrow::datatypes::{
-    DataType, Decimal32Type, Decimal64Type, Decimal128Type, Float32Type, Float64Type, Int8Type,
-    Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type, UInt64Type, i256,
+    DataType, Decimal32Type, Decimal64Type, Decimal128Type, Decimal256Type, Float32Type,
+    Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, UInt8Type, UInt16Type, UInt32Type,
+    UInt64Type, i256,
 };
 
 use super::bits::{Bits, Bitwise};
+use super::collection::{Collection, Collector};
 use super::count::Count;
 use super::distinct::Distinct;
 use super::first_last::FirstLast;
@@ -42,6 +45,32 @@ impl AggregateCall {
                 arguments: format!("({distinct}{})", arguments.join(", ")),
             }
         })
+    }
+
+    /// Like [`AggregateCall::states`], and also for the calls that would make a new view a
+    /// dataflow. A fold with a history gains them. `collector` is the function of an
+    /// [`Aggregate::Collected`].
+    ///
+    /// # Errors
+    /// Fails if the aggregate does not support these arguments.
+    pub fn fold_states(
+        &self,
+        collector: Option<&Arc<dyn Collector>>,
+    ) -> Result<Box<dyn States>, UnsupportedAggregate> {
+        self.states().or_else(|error| self.make_added(collector).ok_or(error))
+    }
+
+    fn make_added(&self, collector: Option<&Arc<dyn Collector>>) -> MaybeStates {
+        match (&self.aggregate, &self.arguments[..]) {
+            (Aggregate::Collected { orders, .. }, _) => {
+                Some(Grouped::states(Collection::new(self, orders, Arc::clone(collector?))?, self))
+            }
+            (_, [argument]) if self.distinct && self.needs_no_states() => {
+                Some(Grouped::states(Distinct::of_rows(self, argument)?, self))
+            }
+            _ if self.sums_intervals() => self.totals_of::<Decimal256Type, i256>(0, false),
+            _ => None,
+        }
     }
 
     /// Returns true if the state is a set of distinct values.

@@ -6,12 +6,14 @@ use std::collections::HashSet;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Int64Array};
+use arrow::array::{Array, ArrayRef, AsArray, Int64Array, LargeBinaryArray};
+use arrow::compute::cast;
 use arrow::datatypes::DataType;
+use arrow::row::{RowConverter, SortField};
 
 use super::codec::{Reader, put_varint};
 use super::grouped::{Kernel, SelectedCells};
-use super::item::{Item, TableState, erased_items};
+use super::item::{Item, ItemBytes, TableState, erased_items};
 use super::rows::Rows;
 use super::{Aggregate, AggregateCall, AreErased, StateError, tag};
 
@@ -67,6 +69,8 @@ pub(super) struct Distinct<I> {
     data_type: DataType,
     /// The aggregate to compute over the distinct values.
     over: AggregateCall,
+    /// Encodes the values of a type that has no [`Item`], such as a struct, as bytes.
+    converter: Option<RowConverter>,
     items: PhantomData<fn() -> I>,
 }
 
@@ -79,8 +83,39 @@ impl<I> Distinct<I> {
             output: super::AggregateMode::Values,
             ..call.clone()
         };
-        Distinct { data_type: data_type.clone(), over, items: PhantomData }
+        Distinct { data_type: data_type.clone(), over, converter: None, items: PhantomData }
     }
+
+    /// Converts arguments to what the set stores.
+    fn encoded(&self, values: &ArrayRef) -> Result<ArrayRef, StateError> {
+        let Some(converter) = &self.converter else { return Ok(Arc::clone(values)) };
+        let values = cast(values, &self.over.arguments[0]).map_err(malformed)?;
+        let nulls = values.logical_nulls();
+        let rows = converter.convert_columns(&[values]).map_err(malformed)?;
+        let is_valid = |index| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(index));
+        let items = rows.iter().enumerate().map(|(index, row)| is_valid(index).then(|| row.data()));
+        Ok(Arc::new(items.collect::<LargeBinaryArray>()))
+    }
+
+    /// The inverse of [`Distinct::encoded`].
+    fn decoded(&self, items: &ArrayRef) -> Result<ArrayRef, StateError> {
+        let Some(converter) = &self.converter else { return Ok(Arc::clone(items)) };
+        let parser = converter.parser();
+        let rows = items.as_binary::<i64>().iter().flatten().map(|item| parser.parse(item));
+        Ok(converter.convert_rows(rows).map_err(malformed)?.swap_remove(0))
+    }
+}
+
+impl Distinct<ItemBytes> {
+    /// Like [`Distinct::new`], for any type that Arrow's row format has.
+    pub fn of_rows(call: &AggregateCall, data_type: &DataType) -> Option<Distinct<ItemBytes>> {
+        let converter = RowConverter::new(vec![SortField::new(data_type.clone())]).ok()?;
+        Some(Distinct { converter: Some(converter), ..Distinct::new(call, &DataType::LargeBinary) })
+    }
+}
+
+fn malformed(reason: impl std::fmt::Display) -> StateError {
+    Reader::new(&[], WHAT).malformed(reason.to_string())
 }
 
 impl<I: Item> Kernel for Distinct<I> {
@@ -97,7 +132,7 @@ impl<I: Item> Kernel for Distinct<I> {
         arguments: &[ArrayRef],
         heap: &mut usize,
     ) -> Result<(), StateError> {
-        I::each(rows, &arguments[0], |slot, value| {
+        I::each(rows, &self.encoded(&arguments[0])?, |slot, value| {
             *heap += cells[slot].insert(value);
             Ok(())
         })
@@ -150,7 +185,8 @@ impl<I: Item> Kernel for Distinct<I> {
         _: usize,
         are_erased: &AreErased<'_>,
     ) -> Result<(), StateError> {
-        for value in erased_items(cell.values.iter(), &self.data_type, are_erased)? {
+        let are_erased = |items: &ArrayRef| are_erased(&self.decoded(items)?);
+        for value in erased_items(cell.values.iter(), &self.data_type, &are_erased)? {
             cell.bytes -= value.heap_bytes();
             cell.values.remove::<I>(&value);
         }
@@ -188,13 +224,12 @@ impl<I: Item> Kernel for Distinct<I> {
             values.extend(set.sorted().into_iter().map(|value| value.borrow()));
             slots.resize(values.len(), slot);
         }
-        let malformed = |reason: &str| Reader::new(&[], WHAT).malformed(reason);
         let values = I::array(&self.data_type, &values)
             .ok_or_else(|| malformed("a value is invalid for its type"))?;
-        let mut states = self.over.states().map_err(|error| malformed(&error.to_string()))?;
+        let mut states = self.over.fold_states(None).map_err(malformed)?;
         let count = cells.iter().len();
         states.resize(count);
-        states.update(&slots, &[values], None)?;
+        states.update(&slots, &[self.decoded(&values)?], None)?;
         let all: Vec<u32> = (0..count as u32).collect();
         states.finish(&all)
     }

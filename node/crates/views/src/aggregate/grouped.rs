@@ -62,6 +62,12 @@ pub(super) trait Kernel: Send + Sync + Debug {
         false
     }
 
+    /// See [`States::is_full`].
+    fn is_full(&self, cell: &Self::Cell) -> bool {
+        let _ = cell;
+        false
+    }
+
     /// See [`States::drain`].
     fn drain(&self, cell: &mut Self::Cell, visit: &mut dyn FnMut(&[u8]), heap: &mut usize) {
         let _ = (cell, visit, heap);
@@ -217,6 +223,10 @@ impl<K: Kernel + 'static> States for Grouped<K> {
 
     fn is_large(&self, slot: u32) -> bool {
         self.kernel.is_large(&self.cells[slot as usize])
+    }
+
+    fn is_full(&self, slot: u32) -> bool {
+        self.kernel.is_full(&self.cells[slot as usize])
     }
 
     fn drain(&mut self, slot: u32, visit: &mut dyn FnMut(&[u8])) {

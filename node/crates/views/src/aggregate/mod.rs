@@ -14,6 +14,7 @@
 mod bits;
 mod call;
 mod codec;
+mod collection;
 mod count;
 mod distinct;
 mod double_double;
@@ -43,6 +44,8 @@ use std::fmt::Debug;
 use arrow::array::{ArrayRef, BooleanArray};
 use arrow::datatypes::DataType;
 
+pub(crate) use collection::VALUE_BYTES_MIN;
+pub use collection::{COLLECTED_MIB_MAX, Collector};
 pub use frequent::{COUNTERS_FOR_EACH, COUNTERS_MIN, K_MAX};
 pub use histogram::BOUNDS_MAX;
 pub use model::{Class, FEATURES_MAX, Learner, Model, ModelError};
@@ -129,8 +132,8 @@ pub enum Aggregate {
     },
     /// A model that is fitted to the rows, as JSON.
     Model(Learner),
-    /// A function of all values of a group, such as `array_agg`. Only a dataflow maintains it, so
-    /// it has no [`States`]. The sort keys follow the value as arguments.
+    /// A function of all values of a group, such as `array_agg`. The sort keys follow the value as
+    /// arguments. See [`AggregateCall::fold_states`].
     Collected {
         /// The SQL name.
         name: &'static str,
@@ -235,8 +238,14 @@ pub trait States: Any + Send + Sync + Debug {
         false
     }
 
+    /// Returns true if [`States::insert`] no longer changes a slot.
+    fn is_full(&self, slot: u32) -> bool {
+        let _ = slot;
+        false
+    }
+
     /// Empties a slot's set of distinct values and passes the encoding of each to `visit`. Does
-    /// nothing unless [`AggregateCall::keeps_values`].
+    /// nothing unless [`AggregateCall::keeps_values`], or the aggregate collects values.
     fn drain(&mut self, slot: u32, visit: &mut dyn FnMut(&[u8])) {
         let _ = (slot, visit);
     }

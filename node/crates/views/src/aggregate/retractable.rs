@@ -69,7 +69,7 @@ fn kind_of(call: &AggregateCall) -> Option<Kind> {
 
 impl AggregateCall {
     /// Returns true for the sum of intervals, whose parts the dialect packs into a wide decimal.
-    fn sums_intervals(&self) -> bool {
+    pub(super) fn sums_intervals(&self) -> bool {
         self.aggregate == Aggregate::Sum && matches!(self.arguments[..], [DataType::Decimal256(..)])
     }
 

@@ -7,7 +7,11 @@ use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, ArrowPrimitiveType, AsArray, Float64Array, PrimitiveArray};
+use arrow::array::{
+    ArrayRef, ArrowPrimitiveType, AsArray, Decimal256Array, Float64Array, Int64Array,
+    PrimitiveArray,
+};
+use arrow::compute::cast;
 use arrow::datatypes::{
     DataType, Decimal32Type, Decimal64Type, Decimal128Type, Int64Type, UInt64Type, i256,
 };
@@ -30,6 +34,10 @@ pub(super) trait Sum: Copy + Default + Debug + Send + Sync + 'static {
     fn read(bytes: &mut Reader<'_>) -> Result<Self, StateError>;
     /// Returns the sum if it is an integer that fits in 128 bits.
     fn whole(self) -> Option<i128>;
+    /// Returns the sum if it is an integer.
+    fn wide(self) -> Option<i256> {
+        self.whole().map(i256::from_i128)
+    }
     /// Returns the sum as a double.
     fn double(self) -> f64;
     /// Returns `self * factor / count`, rounded or truncated. `factor` is a power of ten.
@@ -91,6 +99,10 @@ impl Sum for i256 {
 
     fn whole(self) -> Option<i128> {
         self.to_i128()
+    }
+
+    fn wide(self) -> Option<i256> {
+        Some(self)
     }
 
     fn double(self) -> f64 {
@@ -242,6 +254,10 @@ where
             });
             return Ok(Arc::new(Float64Array::from_iter(doubles)));
         }
+        if matches!(self.output_type, DataType::Decimal256(..)) && !self.is_mean {
+            let sums = Decimal256Array::from_iter(totals.map(|total| total?.sum.wide()));
+            return Ok(Arc::new(sums.with_data_type(self.output_type.clone())));
+        }
         let mut wholes = Vec::with_capacity(cells.iter().len());
         for total in totals {
             let whole = total.map(|total| self.whole(total).ok_or_else(|| self.overflow()));
@@ -280,6 +296,12 @@ impl<T, S: Sum> Totals<T, S> {
             DataType::Decimal128(precision, _) => {
                 self.narrow::<Decimal128Type>(wholes, digits_end(precision))
             }
+            DataType::Duration(_) => {
+                let lengths = wholes.iter().map(|whole| whole.map(i64::try_from).transpose());
+                let lengths = lengths.collect::<Result<Int64Array, _>>().ok();
+                let durations = lengths.and_then(|lengths| cast(&lengths, &self.output_type).ok());
+                durations.ok_or_else(|| self.overflow())
+            }
             _ => Err(self.overflow()),
         }
     }
@@ -313,6 +335,7 @@ fn digits_end(digits: u8) -> i128 {
 fn sql_type(data_type: &DataType) -> String {
     match data_type {
         DataType::Int64 => "BIGINT".to_owned(),
+        DataType::Duration(_) => "INTERVAL".to_owned(),
         DataType::Decimal32(precision, scale)
         | DataType::Decimal64(precision, scale)
         | DataType::Decimal128(precision, scale) => format!("NUMERIC({precision},{scale})"),

@@ -21,3 +21,4 @@ pub(super) const FREQUENT_WIDES: u8 = 18;
 pub(super) const FREQUENT_BYTES: u8 = 19;
 pub(super) const HISTOGRAM: u8 = 20;
 pub(super) const MODEL: u8 = 21;
+pub(super) const COLLECTION: u8 = 22;

@@ -32,8 +32,8 @@ use arrow::compute::cast;
 use arrow::datatypes::{DataType, Float64Type, Int32Type, Int64Type};
 use arrow::error::ArrowError;
 
-use super::changes::canonical;
 use super::context::bisect;
+use crate::floats::canonical;
 use crate::fold::Evaluate;
 
 /// The length of an encoded span.

@@ -40,9 +40,8 @@ use super::context::{Context, StepError};
 use super::fingerprint::column_text;
 use super::state::{Copies, ENTRY_OVERHEAD, Space};
 use crate::aggregate::retractable::Totals;
-use crate::aggregate::{Aggregate, AggregateCall, AggregateMode, Order, States};
+use crate::aggregate::{Aggregate, AggregateCall, AggregateMode, Collector, Order, States};
 use crate::fingerprint::call_text;
-use crate::fold::Evaluate;
 
 /// The memory of the stored values that are aggregated at a time.
 const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -61,7 +60,7 @@ pub struct Call {
     /// Encodes the arguments, for the methods that store them.
     pub(super) values: RowCodec,
     /// The function of a [collected](super::collected) aggregate.
-    pub(super) collector: Option<Arc<dyn Evaluate>>,
+    pub(super) collector: Option<Arc<dyn Collector>>,
 }
 
 /// The state that a call keeps for each group.

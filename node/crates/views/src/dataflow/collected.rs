@@ -1,7 +1,8 @@
 //! The aggregates that are functions of all values of a group, such as `array_agg` and `median`.
 //!
 //! The values are stored in the order of the call, and ties in their own order. A change reads all
-//! values of its group, and passes them to the function that a query uses.
+//! values of its group, and passes them to the function that a query uses. A group beyond
+//! [`COLLECTED_MIB_MAX`] is quarantined, on every node alike, so that it cannot stop its view.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -14,15 +15,7 @@ use super::calls::Call;
 use super::changes::take_all;
 use super::context::{Context, StepError};
 use super::state::{Copies, Space};
-use crate::aggregate::{StateError, States};
-use crate::fold::Evaluate;
-
-/// The most that the encoded values of one group may take. A larger group is quarantined, on every
-/// node alike, so that it cannot stop its view.
-const GROUP_MIB_MAX: usize = 8;
-
-/// The least that one value counts towards that limit.
-const VALUE_BYTES_MIN: usize = 8;
+use crate::aggregate::{COLLECTED_MIB_MAX, Collector, StateError, States, VALUE_BYTES_MIN};
 
 /// The results of one call, by the slots of their groups.
 pub(super) enum Results {
@@ -58,7 +51,7 @@ impl Failure {
         match self {
             Failure::TooLarge(what) => StepError::Aggregate(StateError::TooLarge {
                 what,
-                max: GROUP_MIB_MAX,
+                max: COLLECTED_MIB_MAX,
                 unit: "MiB of values",
                 instead: "group by a further column, or use an approximate aggregate",
             }),
@@ -68,17 +61,16 @@ impl Failure {
 }
 
 impl Call {
-    /// Sets the function of a collected aggregate. It gets the arguments of one group, in order,
-    /// and returns one value.
+    /// Sets the function of a collected aggregate.
     #[must_use]
-    pub fn with_collector(self, collector: Option<Arc<dyn Evaluate>>) -> Call {
+    pub fn with_collector(self, collector: Option<Arc<dyn Collector>>) -> Call {
         Call { collector, ..self }
     }
 
     /// Computes the result of each group from its stored values.
     pub(super) fn collect(
         &self,
-        collector: &dyn Evaluate,
+        collector: &dyn Collector,
         groups: &[&[u8]],
         space: &Space<'_>,
         context: &mut Context<'_>,
@@ -93,7 +85,7 @@ impl Call {
                 let value = &key[group.len()..];
                 for _ in 0..self.copies(Copies::decode(entry).count) {
                     counted += value.len().max(VALUE_BYTES_MIN);
-                    if GROUP_MIB_MAX << 20 < counted {
+                    if COLLECTED_MIB_MAX << 20 < counted {
                         return ControlFlow::Break(());
                     }
                     bytes.extend_from_slice(value);
@@ -101,14 +93,14 @@ impl Call {
                 }
                 ControlFlow::Continue(())
             })?;
-            if GROUP_MIB_MAX << 20 < counted {
+            if COLLECTED_MIB_MAX << 20 < counted {
                 results.push(Err(Failure::TooLarge(self.call.aggregate.name())));
                 continue;
             }
 
             // Only the result outlives this turn of the loop.
             let rows = self.values.decode(ends.windows(2).map(|ends| &bytes[ends[0]..ends[1]]))?;
-            let result = collector.evaluate(&rows).map_err(|error| Failure::Function(error.reason));
+            let result = collector.result(rows.column(0)).map_err(Failure::Function);
             context.spend(result.as_ref().map_or(0, |value| value.get_buffer_memory_size()))?;
             results.push(result);
         }

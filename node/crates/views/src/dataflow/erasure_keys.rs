@@ -14,9 +14,10 @@ use arrow::compute::kernels::cmp::not_distinct;
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 
-use super::changes::{Changes, canonical};
+use super::changes::Changes;
 use super::erasure_columns::{Finder, Form, Forms, WIDE_FORM};
 use super::erasure_listings::Listing;
+use crate::floats::canonical;
 use crate::fold::spell;
 
 /// Computes the hash of an encoded key.

@@ -46,6 +46,9 @@ const VALUE: u8 = 2;
 const ALL_GROUPS: u8 = 0;
 const DROPPED_GROUPS: u8 = 1;
 
+/// The most groups that are merged at once, if each can have megabytes of collected values.
+const COLLECTED_GROUPS_MAX: usize = 2;
+
 /// The operator. Its input has the columns of the definition, the partition and the offset.
 #[derive(Debug)]
 pub struct Fold {
@@ -201,7 +204,15 @@ impl Fold {
 
         // Merge them. Retention drops the oldest first, so its sweep ends at a group that remains.
         let mut keys = Vec::from_iter(keys);
-        let merged = self.merge(&keys, &states, folded)?;
+        let mut merged = BTreeMap::new();
+        let collects = self.definition.aggregates.iter().any(|it| it.collector.is_some());
+        if collects {
+            for keys in keys.chunks(COLLECTED_GROUPS_MAX) {
+                merged.extend(self.merge(keys, &states, folded)?);
+            }
+        } else {
+            merged = self.merge(&keys, &states, folded)?;
+        }
         if self.has_sessions() {
             keys = sessions_below(&keys, &merged, passed)?;
         }

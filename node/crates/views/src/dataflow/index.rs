@@ -6,13 +6,14 @@ use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
-use super::changes::{Changes, canonical};
+use super::changes::Changes;
 use super::codec::{EncodedRows, SortKey};
 use super::context::StepError;
 use super::counts::{self, ROWS_PREFIX};
 use super::output::{INDEX_PART, KeyRange, OUTPUT_NODE, Output};
 use super::progress::Usage;
 use super::state::{Space, Stored, Writes, prefix_of};
+use crate::floats::canonical;
 use crate::fold::group_hash;
 
 /// The stored form of an index. The floats in its columns are [`canonical`].

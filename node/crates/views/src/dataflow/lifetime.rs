@@ -13,7 +13,7 @@ use arrow::error::ArrowError;
 
 use super::band::{SPAN_BYTES, Span};
 use super::calendar::{Period, lag_text, time_at};
-use super::changes::{Changes, canonical};
+use super::changes::Changes;
 use super::codec::{KeyCodec, SortKey, ascending};
 use super::context::StepError;
 use super::fingerprint::keys_text;
@@ -23,6 +23,7 @@ use super::schedule::{Due, Schedule, SchedulePart};
 use super::state::{ENTRY_OVERHEAD, Space, StorageError, Stored, Writes};
 use super::step::spaces_of;
 use super::window::Window;
+use crate::floats::canonical;
 
 /// The rule by which the state of an operator, or of one input of a join, is freed.
 #[derive(Debug)]

@@ -17,12 +17,12 @@ use arrow::error::ArrowError;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::changes::canonical;
 use super::codec::{EncodedRows, KeyCodec, RowCodec, ascending};
 use super::encoded_length::Encoding;
 use super::graph::{Graph, NodeId, Operator};
 use super::join::{Join, UnpairedRows};
 use crate::fingerprint::list;
+use crate::floats::canonical;
 
 /// The division of a graph, as one shard sees it.
 #[derive(Debug)]

@@ -30,11 +30,12 @@ use arrow::compute::cast;
 use arrow::datatypes::SchemaRef;
 use arrow::error::ArrowError;
 
-use super::changes::{Changes, canonical};
+use super::changes::Changes;
 use super::codec::{KeyCodec, RowCodec, ascending};
 use super::context::{Context, StepError};
 use super::deferred::Deferred;
 use super::state::{Copies, ENTRY_OVERHEAD, Space, StorageError, after};
+use crate::floats::canonical;
 use crate::fold::Evaluate;
 
 /// The part of a step's memory that the rows which the boundary passes may take.

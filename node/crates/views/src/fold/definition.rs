@@ -12,7 +12,7 @@ use super::component::Component;
 use super::derivation::Derivation;
 use super::error::DefinitionError;
 use super::layout::Layout;
-use crate::aggregate::AggregateCall;
+use crate::aggregate::{AggregateCall, Collector};
 use crate::group::KeyCodec;
 
 /// A deterministic expression over rows.
@@ -121,6 +121,8 @@ pub struct AggregateColumn {
     pub arguments: Vec<Arc<dyn Evaluate>>,
     /// The `FILTER` clause. The aggregate skips events for which it is not true.
     pub filter: Option<Arc<dyn Evaluate>>,
+    /// The function of an aggregate that collects values.
+    pub collector: Option<Arc<dyn Collector>>,
 }
 
 /// A kind of event-time window. Lengths are in microseconds.

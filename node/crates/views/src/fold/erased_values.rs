@@ -1,7 +1,8 @@
 //! Erases values from the aggregates of groups that stay, during a [conversion](super::inherit).
 //!
-//! A set or `top_k` loses the erased values, and the replay gives it only events that have one. An
-//! aggregate that one row decides becomes empty if that row has one, and gets all events again.
+//! A set, a list or `top_k` loses the erased values, and the replay gives it only events that have
+//! one. An aggregate that one row decides becomes empty if that row has one, and gets all events
+//! again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +32,7 @@ pub(super) struct ErasedValues {
 #[derive(Debug)]
 struct HasErasedValue {
     erased: Arc<ErasedValues>,
-    place: (u16, u16),
+    aggregate: usize,
     column: AggregateColumn,
 }
 
@@ -131,9 +132,9 @@ impl ErasedValues {
             match self.places(aggregate).next() {
                 None => column.filter = Some(Arc::new(Never)),
                 Some(_) if is_decided_by_one_row(&column.call) => {}
-                Some(place) => {
+                Some(_) => {
                     let erased = Arc::clone(self);
-                    let filter = HasErasedValue { erased, place, column: column.clone() };
+                    let filter = HasErasedValue { erased, aggregate, column: column.clone() };
                     column.filter = Some(Arc::new(filter));
                 }
             }
@@ -191,8 +192,12 @@ impl ErasedValues {
 impl Evaluate for HasErasedValue {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
         let groups = self.erased.hasher.of_events(rows)?;
-        let values = self.column.arguments[usize::from(self.place.1)].evaluate(rows)?;
-        let is_erased = self.erased.are_erased(&groups, self.place, &values)?;
+        let mut is_erased = vec![false; rows.num_rows()];
+        for place in self.erased.places(self.aggregate) {
+            let values = self.column.arguments[usize::from(place.1)].evaluate(rows)?;
+            let found = self.erased.are_erased(&groups, place, &values)?;
+            is_erased.iter_mut().zip(found).for_each(|(known, found)| *known |= found);
+        }
         let is_erased = BooleanArray::from(is_erased);
 
         let Some(filter) = &self.column.filter else { return Ok(Arc::new(is_erased)) };

@@ -84,7 +84,7 @@ impl Layout {
             if let Some(states) = super::tests::states_of(column) {
                 return Ok(states);
             }
-            column.call.states()
+            column.call.fold_states(column.collector.as_ref())
         });
         Ok(states.collect::<Result<_, _>>()?)
     }
@@ -97,10 +97,12 @@ impl Layout {
         }
     }
 
-    /// Returns the indices of the aggregates whose state is a set of distinct values.
+    /// Returns the indices of the aggregates whose state is a set or a list of values.
     pub(super) fn value_sets(&self) -> impl Iterator<Item = usize> {
         let aggregates = self.definition.aggregates.iter().enumerate();
-        aggregates.filter(|(_, column)| column.call.keeps_values()).map(|(index, _)| index)
+        aggregates
+            .filter(|(_, column)| column.call.keeps_values() || column.collector.is_some())
+            .map(|(index, _)| index)
     }
 
     /// Returns the position of the window among the key columns.

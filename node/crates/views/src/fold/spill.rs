@@ -1,4 +1,4 @@
-//! Stores the distinct values of large groups apart from the groups.
+//! Stores the distinct and the collected values of large groups apart from the groups.
 //!
 //! A group is spilled once one of its sets is large at a checkpoint. From then on, each checkpoint
 //! moves the values of all its sets into rows of their own, without reading those that exist. An
@@ -40,6 +40,7 @@ impl ViewState {
         stored: &dyn StoredGroups,
         into: &mut Merge,
     ) -> Result<(), FoldError> {
+        into.make_room()?;
         let slot = into.groups.slot(key);
         for aggregate in self.layout.value_sets() {
             if into.groups.kept[aggregate] {
@@ -76,7 +77,7 @@ impl ViewState {
 }
 
 /// Visits the values in a range that are `leaving` with the in-flight checkpoint, then the stored
-/// ones. A value can be both.
+/// ones. A value that is both is visited once.
 pub(super) fn scan_values(
     leaving: &[Vec<u8>],
     stored: &dyn StoredGroups,
@@ -89,7 +90,10 @@ pub(super) fn scan_values(
             return Ok(());
         }
     }
-    stored.scan_values(range, visit)
+    stored.scan_values(range, &mut |row, value| {
+        let is_leaving = leaving.binary_search_by(|it| it.as_slice().cmp(row)).is_ok();
+        if is_leaving { ControlFlow::Continue(()) } else { visit(row, value) }
+    })
 }
 
 /// Inserts the values of the set with this prefix into a slot.
@@ -103,7 +107,8 @@ fn insert_all(
     let mut inserted = Ok(());
     scan_values(leaving, stored, &KeyRange::prefix(prefix), &mut |row, _| {
         inserted = states.insert(slot, &row[prefix.len()..]);
-        if inserted.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        let goes_on = inserted.is_ok() && !states.is_full(slot);
+        if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     inserted.map_err(|error| FoldError::Damaged { reason: error.to_string() })
 }

@@ -90,6 +90,8 @@ impl Verdict {
 struct Comparison {
     /// Number of groups that exist on both sides and whose values were compared.
     groups: usize,
+    /// Number of collected aggregates that have a result only in the query.
+    unchecked: usize,
     /// As in [`Finding`].
     differing: Vec<String>,
 }
@@ -167,6 +169,7 @@ async fn audit_part(
     let compared = compare(definition, lineage, &state, &recomputed, events)?;
     let verdict = match &missing {
         _ if !compared.differing.is_empty() || damage.is_some() => Verdict::Differs,
+        None if compared.unchecked != 0 => Verdict::EqualInPart,
         None if part.quarantined.is_empty() => Verdict::Equal,
         None => Verdict::EqualExceptQuarantined,
         Some(_) if compared.groups == 0 => Verdict::NotComparable,
@@ -186,7 +189,15 @@ async fn audit_part(
             part.quarantined.len()
         )
     });
-    let detail = damage.or(missing).into_iter().chain(omitted).reduce(|a, b| format!("{a}; {b}"));
+    let unchecked = (compared.unchecked != 0).then(|| {
+        format!(
+            "results that are NULL, as those of groups with too many values are, were not \
+             compared: {}",
+            compared.unchecked
+        )
+    });
+    let details = damage.or(missing).into_iter().chain(omitted).chain(unchecked);
+    let detail = details.reduce(|a, b| format!("{a}; {b}"));
     let digest = digest_of(&state)?;
     Ok(Finding { part, groups, digest, differing: compared.differing, verdict, detail })
 }
@@ -404,15 +415,25 @@ fn compare(
         keep_whole(definition, lineage, state, recomputed, &mut pairs);
     }
     let mut is_equal = vec![true; pairs.len()];
-    for column in count..state.num_columns() {
-        mark(state.column(column), recomputed.column(column), &pairs, &mut is_equal)?;
+    let mut unchecked = 0;
+    for (column, aggregate) in (count..).zip(&definition.aggregates) {
+        let (folded, was_equal) = (state.column(column), is_equal.clone());
+        mark(folded, recomputed.column(column), &pairs, &mut is_equal)?;
+
+        // A group that has exceeded the limit of collected values has no result to compare.
+        for (index, (row, _)) in pairs.iter().enumerate() {
+            if aggregate.collector.is_some() && folded.is_null(*row) {
+                unchecked += usize::from(was_equal[index] && !is_equal[index]);
+                is_equal[index] = was_equal[index];
+            }
+        }
     }
     for ((row, _), _) in pairs.iter().zip(&is_equal).filter(|(_, equal)| !**equal) {
         differing.push((left[*row].clone(), key_text(state, count, *row)?));
     }
     differing.sort();
     let differing = differing.into_iter().map(|(_, text)| text).collect();
-    Ok(Comparison { groups: pairs.len(), differing })
+    Ok(Comparison { groups: pairs.len(), unchecked, differing })
 }
 
 /// Retains the pairs whose events all still exist. For the others, the view has a higher count.

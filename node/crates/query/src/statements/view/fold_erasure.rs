@@ -422,6 +422,7 @@ fn list(columns: impl Iterator<Item = String>) -> String {
 /// Returns true if the state of an aggregate has some of its arguments as they are.
 fn keeps_arguments(column: &AggregateColumn) -> bool {
     column.call.keeps_values()
+        || column.collector.is_some()
         || is_decided_by_one_row(&column.call)
         || matches!(column.call.aggregate, Aggregate::FrequentItems { .. } | Aggregate::Model(_))
 }
@@ -430,8 +431,13 @@ fn keeps_arguments(column: &AggregateColumn) -> bool {
 /// identity, as by `top_k` or `DISTINCT`, may be the number of a customer.
 fn may_keep_names(column: &AggregateColumn) -> bool {
     let call = &column.call;
-    let takes_amounts =
-        matches!(call.aggregate, Aggregate::Min | Aggregate::Max | Aggregate::Model(_));
+    let takes_amounts = matches!(
+        call.aggregate,
+        Aggregate::Min
+            | Aggregate::Max
+            | Aggregate::Model(_)
+            | Aggregate::Collected { name: "median" | "percentile_cont", .. }
+    );
     let is_name = |it: &DataType| !is_measurement(it) || (it.is_integer() && !takes_amounts);
     keeps_arguments(column) && call.arguments.iter().any(is_name)
 }

@@ -241,12 +241,10 @@ impl Deleted<'_> {
     fn fold_refusal(self) -> SqlError {
         SqlError::invalid(format!(
             "{}, and a new generation would omit them: the new query needs a dataflow, which \
-             cannot take over the state of a fold. To add an aggregate such as median, keep this \
-             view and create another with the same GROUP BY and that aggregate, and join them in a \
-             plain view: FROM {} a LEFT JOIN other b ON a.key IS NOT DISTINCT FROM b.key. \
-             Otherwise add WITH (accept_history_loss = true)",
-            self.cause(),
-            self.view
+             cannot take over the state of a fold. A replacement can keep them only if it keeps \
+             the options, FROM, WHERE, GROUP BY and every aggregate. Otherwise keep this view and \
+             create another, which can read it, or add WITH (accept_history_loss = true)",
+            self.cause()
         ))
     }
 

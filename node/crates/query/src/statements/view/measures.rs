@@ -2,6 +2,7 @@
 //! that stay (ADR 0022). A new aggregate covers the events that the stream retains.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use alluvium_core::lineage::{Edit, Lineage};
 use alluvium_core::meta::split_table_name;
@@ -18,13 +19,47 @@ use arrow::array::AsArray;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, TimeUnit, TimestampMicrosecondType};
 
-use super::history;
+use super::{history, maintenance};
 use crate::context::Context;
 use crate::host::Freshness;
+use crate::views::explain::collection_text;
 use crate::views::{CompiledView, ExplainRow};
 
 /// The start of the rows of `EXPLAIN VIEW` for aggregates. Those of the fold come first.
 const AGGREGATE: &str = "aggregate ";
+
+/// Compiles a replacement that would be a dataflow as a fold, if it can then keep the history of
+/// the fold that it replaces. A dataflow cannot take over that state.
+pub(super) async fn stay_fold(
+    context: &Context,
+    definition: &ViewDefinition,
+) -> Result<Option<Arc<CompiledView>>, SqlError> {
+    let (streams, views) = context.host.catalogs();
+    let Some(view) = views.get(&definition.name).map(|entry| &entry.current) else {
+        return Ok(None);
+    };
+    if view.definition.folds.is_none()
+        || context.host.cluster_version() < INHERITED_STATE
+        || view.definition.options.emit_final_after != definition.options.emit_final_after
+    {
+        return Ok(None);
+    }
+
+    let as_fold = ViewDefinition { folds: view.definition.folds, ..definition.clone() };
+    let Ok(fold) = maintenance::compile(context, &as_fold, &streams, &views, &mut Vec::new())
+    else {
+        return Ok(None);
+    };
+    let known = context.compiler.compiled(view, &streams, &views)?;
+    let (Some(former), Some(part)) = (&known.maintained, &fold.maintained) else { return Ok(None) };
+    let keeps_some =
+        former.measures.is_empty() || former.measures.iter().any(|it| part.measures.contains(it));
+    let inherits = former.grouping == part.grouping
+        && keeps_some
+        && (view.definition.dialect == definition.dialect || known.state() == fold.state())
+        && !history::has_all_events(context, view, &known).await?;
+    Ok(inherits.then_some(fold))
+}
 
 /// Returns the lineage of a replacement that inherits the state of `view`, which compiles to
 /// `known`, and notices about the aggregates that differ. Returns `None` if the rules of
@@ -72,6 +107,9 @@ pub(super) async fn inherit(
     let mut late_measures = BTreeMap::new();
     for ((source, column), index) in sources.iter().zip(aggregate_texts(compiled)).zip(0..=u16::MAX)
     {
+        if source.is_none() && part.definition.aggregates[usize::from(index)].collector.is_some() {
+            notices.push(format!("in view \"{name}\", {column} {}", collection_text()));
+        }
         let inherited = |source: u16| view.lineage.as_ref()?.late_measures.get(&source).copied();
         let Some(since) = source.map_or(since, inherited) else { continue };
         late_measures.insert(index, since);

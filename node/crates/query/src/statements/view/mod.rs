@@ -31,6 +31,7 @@ use std::sync::Arc;
 use alluvium_core::ids::ViewId;
 use alluvium_core::index::IndexColumn;
 use alluvium_core::meta::version::CONSTANT_VIEWS;
+use alluvium_core::stream::StreamCatalog;
 use alluvium_core::view::{Dialect, OnError, View, ViewCatalog, ViewDefinition};
 use alluvium_formats::sql::ddl::retention_text;
 use alluvium_sql::error::SqlError;
@@ -146,8 +147,9 @@ pub(crate) async fn create_view(
         name_columns(context, &mut definition, columns)?;
     }
     let mut done = QueryResult::done(tag);
-    definition.options.divides_windows = maintenance::divides_windows(context, &definition, &views);
-    let compiled = shards::compile(context, &mut definition, &catalog, &views, &mut done.notices)?;
+    let compiled =
+        Box::pin(compile_new(context, &mut definition, (&catalog, &views), &mut done.notices))
+            .await?;
     context.check_view_rows(&compiled.reads)?;
     alluvium_dialect::bytea::check_view(compiled.plan.query())?;
     if definition.materialized {
@@ -235,6 +237,21 @@ pub(crate) async fn create_view(
         done.notices.extend(Box::pin(stored_plans::store_new(context, &name)).await);
     }
     Ok(done)
+}
+
+/// Compiles a new view or a replacement, and chooses how it is maintained.
+async fn compile_new(
+    context: &Context,
+    definition: &mut ViewDefinition,
+    (streams, views): (&StreamCatalog, &ViewCatalog),
+    notices: &mut Vec<String>,
+) -> Result<Arc<CompiledView>, SqlError> {
+    definition.options.divides_windows = maintenance::divides_windows(context, definition, views);
+    let compiled = shards::compile(context, definition, streams, views, notices)?;
+    if compiled.dataflow.is_none() || definition.options.dataflow {
+        return Ok(compiled);
+    }
+    Ok(measures::stay_fold(context, definition).await?.unwrap_or(compiled))
 }
 
 /// Completes a definition with what its compilation has decided.

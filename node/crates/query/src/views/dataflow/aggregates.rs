@@ -27,14 +27,11 @@ impl Builder<'_> {
         for (expr, field) in node.aggr_expr.iter().zip(&output.fields()[keys..]) {
             let function = function_of(expr)?;
             let result = field.data_type();
-            let (call, collector) = match COLLECTED.iter().find(|it| **it == function.func.name()) {
-                Some(name) => {
-                    self.collected(name, &function, result, columns).map(|it| (it.0, Some(it.1)))?
-                }
-                None => {
-                    (dataflow_call_of(&function, result, &|it| Ok(it.get_type(columns)?))?, None)
-                }
+            let call = match COLLECTED.iter().find(|it| **it == function.func.name()) {
+                Some(name) => self.collected(name, &function, result, columns)?,
+                None => dataflow_call_of(&function, result, &|it| Ok(it.get_type(columns)?))?,
             };
+            let collector = call.collector;
             let first = exprs.len();
             for argument in call.arguments {
                 // An argument must not fail for a row that the filter excludes.

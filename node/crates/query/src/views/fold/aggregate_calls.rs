@@ -1,20 +1,25 @@
 //! Maps the aggregate functions of a plan to incrementally maintained aggregates.
 
+use std::sync::Arc;
+
 use alluvium_dialect::numbers;
 use alluvium_functions::aggregates;
 use alluvium_sql::error::SqlError;
-use alluvium_views::aggregate::{Aggregate, AggregateCall, AggregateMode, Order};
+use alluvium_views::aggregate::{Aggregate, AggregateCall, AggregateMode, Collector, Order};
 use arrow::datatypes::DataType;
-use datafusion::common::ScalarValue;
-use datafusion::logical_expr::Expr;
+use datafusion::common::{DFSchema, ScalarValue};
+use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::expr::{AggregateFunction, AggregateFunctionParams, NullTreatment};
+use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit, when};
 
-use crate::views::dataflow::collected::COLLECTED;
+use crate::views::dataflow::collected::{COLLECTED, collected_call};
 
 /// An aggregate call and its argument expressions.
 pub(crate) struct Call {
     pub(crate) call: AggregateCall,
     pub(crate) arguments: Vec<Expr>,
+    /// The function of an aggregate that is one of [`COLLECTED`].
+    pub(crate) collector: Option<Arc<dyn Collector>>,
 }
 
 /// Returns the maintained form of an aggregate function. `type_of` returns the type of an argument.
@@ -34,6 +39,34 @@ pub(crate) fn dataflow_call_of(
 ) -> Result<Call, SqlError> {
     let planned = unchecked_call_of(function, output_type, type_of)?;
     if planned.call.needs_no_states() { Ok(planned) } else { planned.checked() }
+}
+
+/// Like [`call_of`], for a view that must stay a fold. It accepts the calls of a dataflow too.
+pub(crate) fn added_call_of(
+    state: &SessionState,
+    function: &AggregateFunction,
+    output_type: &DataType,
+    input: &DFSchema,
+) -> Result<Call, SqlError> {
+    let mut planned = match COLLECTED.iter().find(|it| **it == function.func.name()) {
+        Some(name) => collected_call(state, name, function, output_type, input)?,
+        None => unchecked_call_of(function, output_type, &|it| Ok(it.get_type(input)?))?,
+    };
+    let Call { call, arguments, collector } = &mut planned;
+    if let (Aggregate::Sum | Aggregate::Avg, DataType::Duration(_)) = (&call.aggregate, output_type)
+    {
+        arguments[0] = cast(arguments[0].clone(), DataType::Int64);
+    }
+    if call.aggregate == Aggregate::Count && call.distinct && 1 < arguments.len() {
+        // A set has one value for each row, and only rows without nulls count.
+        let counts = arguments.iter().fold(lit(true), |all, it| all.and(it.clone().is_not_null()));
+        let row = state.udf("struct")?.call(std::mem::take(arguments));
+        arguments.push(when(counts, row).end()?);
+    }
+    call.arguments = arguments.iter().map(|it| it.get_type(input)).collect::<Result<_, _>>()?;
+    call.fold_states(collector.as_ref())
+        .map_err(|error| SqlError::unsupported(error.to_string()))?;
+    Ok(planned)
 }
 
 impl Call {
@@ -109,7 +142,7 @@ fn unchecked_call_of(
         output,
         output_type: output_type.clone(),
     };
-    Ok(Call { call, arguments })
+    Ok(Call { call, arguments, collector: None })
 }
 
 /// Returns the argument at an index if it is a constant.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
-use alluvium_core::view::ViewOptions;
+use alluvium_core::view::{ViewDefinition, ViewOptions};
 use alluvium_dialect::{numbers, uuid};
 use alluvium_formats::columns::{APPENDED_AT, OFFSET};
 use alluvium_formats::layout::Layout;
@@ -22,6 +22,7 @@ use arrow::datatypes::{DataType, Schema, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
+use datafusion::logical_expr::expr::AggregateFunction;
 use datafusion::logical_expr::simplify::SimplifyContext;
 use datafusion::logical_expr::utils::{conjunction, grouping_set_to_exprlist};
 use datafusion::logical_expr::{Distinct, Expr, ExprSchemable, LogicalPlan, Operator, when};
@@ -31,7 +32,7 @@ use datafusion::physical_expr::utils::{
 };
 use datafusion::physical_expr::{PhysicalExpr, expressions};
 
-use super::aggregate_calls::{Call, call_of, grouping_sets_refusal};
+use super::aggregate_calls::{Call, added_call_of, call_of, grouping_sets_refusal};
 use super::flatten::flatten;
 use crate::views::components::components;
 use crate::views::derivation::{choices, derivation, is_injective, json_column};
@@ -172,9 +173,13 @@ impl Shape<'_> {
 pub(crate) fn build(
     state: &SessionState,
     part: &LogicalPlan,
-    options: &ViewOptions,
+    view: &ViewDefinition,
 ) -> Result<MaintainedPart, SqlError> {
-    let shape = shape(part)?;
+    let options = &view.options;
+    let shape = shape(part, &|function, output, input| match view.folds {
+        Some(_) => added_call_of(state, function, output, input),
+        None => call_of(function, output, &|expr| Ok(expr.get_type(input)?)),
+    })?;
     let flat = flatten(shape.input, shape.exprs())?;
     validation::no_subqueries(flat.exprs.iter().chain(&flat.filters))?;
     let stream = stream_of(flat.scan)
@@ -220,6 +225,7 @@ pub(crate) fn build(
             nullable: shape.schema.field(index).is_nullable(),
             arguments: arguments.collect::<Result<_, _>>()?,
             filter: filter.and_then(|_| take(1).pop()).map(&physical).transpose()?,
+            collector: call.collector,
         });
     }
     // The innermost filter comes first, because it may guard the others.
@@ -308,7 +314,10 @@ fn measures(
     Ok(measures)
 }
 
-fn shape(part: &LogicalPlan) -> Result<Shape<'_>, SqlError> {
+/// Plans a call, given the type of its result and the columns of its input.
+type PlanCall<'a> = dyn Fn(&AggregateFunction, &DataType, &DFSchema) -> Result<Call, SqlError> + 'a;
+
+fn shape<'a>(part: &'a LogicalPlan, plan_call: &PlanCall<'_>) -> Result<Shape<'a>, SqlError> {
     match part {
         LogicalPlan::Aggregate(aggregate) => {
             if aggregate.group_expr.iter().any(|expr| matches!(expr, Expr::GroupingSet(_))) {
@@ -320,7 +329,7 @@ fn shape(part: &LogicalPlan) -> Result<Shape<'_>, SqlError> {
             let mut calls = Vec::new();
             for (index, expr) in (groups.len()..).zip(&aggregate.aggr_expr) {
                 let output = aggregate.schema.field(index).data_type();
-                calls.push(call(expr, output, aggregate.input.schema())?);
+                calls.push(call(expr, output, aggregate.input.schema(), plan_call)?);
             }
             Ok(Shape {
                 input: &aggregate.input,
@@ -343,11 +352,12 @@ fn call(
     expr: &Expr,
     output: &DataType,
     input: &DFSchema,
+    plan_call: &PlanCall<'_>,
 ) -> Result<(Call, Option<Expr>, String), SqlError> {
     let Expr::AggregateFunction(function) = expr.clone().unalias() else {
         return Err(SqlError::internal(format!("{expr} is not an aggregate function")));
     };
-    let mut call = call_of(&function, output, &|expr| Ok(expr.get_type(input)?))?;
+    let mut call = plan_call(&function, output, input)?;
     if let Some(filter) = &function.params.filter {
         // A fold evaluates arguments for the events that the filter excludes, too.
         for argument in call.arguments.iter_mut().filter(|argument| computes(argument)) {

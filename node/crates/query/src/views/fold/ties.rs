@@ -6,7 +6,7 @@ use datafusion::common::tree_node::Transformed;
 use datafusion::logical_expr::{Expr, LogicalPlan};
 
 /// Lets `first_value` and `last_value` of the maintained aggregate take the smallest value among
-/// rows that tie, nulls first.
+/// rows that tie, nulls first. Lists have such rows in ascending order, nulls last.
 pub(crate) fn settle(query: LogicalPlan) -> Result<LogicalPlan, SqlError> {
     let is_aggregate = |node: &LogicalPlan| Ok(matches!(node, LogicalPlan::Aggregate(_)));
     let settled = query.transform_up(|node| match node {
@@ -26,15 +26,16 @@ pub(crate) fn settle(query: LogicalPlan) -> Result<LogicalPlan, SqlError> {
 
 fn with_tie_order(expr: &Expr) -> Option<Expr> {
     let Expr::AggregateFunction(mut call) = expr.clone().unalias_nested().data else { return None };
-    let is_first = match call.func.name() {
-        "first_value" => true,
-        "last_value" => false,
+    let (is_ascending, nulls_first) = match call.func.name() {
+        "first_value" => (true, true),
+        "last_value" => (false, false),
+        "array_agg" | "string_agg" => (true, false),
         _ => return None,
     };
     let value = call.params.args.first()?.clone();
     if call.params.order_by.iter().any(|key| key.expr == value) {
         return None;
     }
-    call.params.order_by.push(value.sort(is_first, is_first));
+    call.params.order_by.push(value.sort(is_ascending, nulls_first));
     Some(Expr::AggregateFunction(call))
 }

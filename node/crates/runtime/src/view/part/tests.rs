@@ -73,6 +73,7 @@ fn definition() -> Arc<Definition> {
             nullable: false,
             arguments: Vec::new(),
             filter: None,
+            collector: None,
         }],
         window: None,
         event_time: None,

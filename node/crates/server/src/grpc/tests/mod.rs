@@ -130,6 +130,7 @@ fn definition() -> Definition {
             .map(|at| Arc::new(ColumnAt(at)) as Arc<dyn Evaluate>)
             .collect(),
         filter: None,
+        collector: None,
     };
     Definition {
         input: input(),

@@ -1,5 +1,6 @@
 //! Tests of every aggregate against the module's guarantees and against simple oracles.
 
+mod collections;
 mod laws;
 mod results;
 mod sketches;

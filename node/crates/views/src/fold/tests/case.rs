@@ -156,6 +156,7 @@ impl Shape {
             nullable: false,
             arguments: vec![Arc::clone(&value)],
             filter,
+            collector: None,
         };
         let micros = |time: i64| Duration::from_micros(time.unsigned_abs());
         Arc::new(Definition {

@@ -1,17 +1,18 @@
-//! Tests of groups whose distinct values are stored apart from them.
+//! Tests of groups whose distinct or collected values are stored apart from them.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::datatypes::DataType;
+use arrow::array::{ArrayRef, AsArray, Int64Array};
+use arrow::datatypes::{DataType, Int64Type};
 
 use super::case::{Event, Expression, Shape, batch};
 use super::examples::{event, fold, open, shape};
 use super::live::{START, Stored, replay};
 use super::random::Random;
 use super::selection::shown;
-use crate::aggregate::{Aggregate, AggregateCall, AggregateMode};
+use crate::aggregate::{Aggregate, AggregateCall, AggregateMode, Collector};
 use crate::fold::tombstones;
 use crate::fold::{
     AggregateColumn, Definition, KeyRange, Keys, Limits, Merge, Selection, StoredError,
@@ -36,6 +37,7 @@ fn definition(shape: &Shape) -> Arc<Definition> {
         nullable: true,
         arguments: vec![Arc::new(Expression::Column(place))],
         filter: None,
+        collector: None,
     };
     let calls = [
         (Aggregate::Count, true, 2),
@@ -44,6 +46,29 @@ fn definition(shape: &Shape) -> Arc<Definition> {
         (Aggregate::Count, false, 2),
     ];
     Arc::new(Definition { aggregates: calls.map(column).into(), ..(*base).clone() })
+}
+
+/// Hashes values in their order.
+#[derive(Debug)]
+struct Checksum;
+
+impl Collector for Checksum {
+    fn result(&self, values: &ArrayRef) -> Result<ArrayRef, String> {
+        let values = values.as_primitive::<Int64Type>().iter().flatten();
+        let sum = values.fold(1_i64, |sum, value| sum.wrapping_mul(31).wrapping_add(value));
+        Ok(Arc::new(Int64Array::from(vec![sum])))
+    }
+}
+
+/// Returns a checksum of all values, and one of the distinct values.
+fn collecting(shape: &Shape) -> Arc<Definition> {
+    let base = definition(shape);
+    let column = |index: usize| {
+        let mut column = base.aggregates[index].clone();
+        column.call.aggregate = Aggregate::Collected { name: "array_agg", orders: Vec::new() };
+        AggregateColumn { collector: Some(Arc::new(Checksum)), ..column }
+    };
+    Arc::new(Definition { aggregates: vec![column(3), column(0)], ..(*base).clone() })
 }
 
 /// Reads all groups in each way that a reader can, and asserts that the ways agree.
@@ -135,10 +160,10 @@ fn burst(random: &mut Random, now: i64) -> Vec<Event> {
 
 /// Compares a view that is checkpointed, evicted and reopened with one that stays in memory.
 /// Returns true if spilled values were deleted.
-fn run(seed: u64, window: WindowKind) -> bool {
+fn run(seed: u64, window: WindowKind, collects: bool) -> bool {
     let random = &mut Random(seed);
-    let definition =
-        definition(&Shape { window: Some(window), retention: Some(4_000_000), ..shape() });
+    let shape = Shape { window: Some(window), retention: Some(4_000_000), ..shape() };
+    let definition = if collects { collecting(&shape) } else { definition(&shape) };
     let (mut state, mut plain) = (open(&definition, None), open(&definition, None));
     let (mut stored, nothing) = (Stored::default(), Stored::default());
     let (mut all, mut now, mut in_flight, mut ever) = (Vec::new(), 0, None, BTreeSet::new());
@@ -156,6 +181,7 @@ fn run(seed: u64, window: WindowKind) -> bool {
         all.extend(events);
         if let Some(checkpoint) = in_flight.take() {
             stored.write(checkpoint);
+            assert_eq!(read(&state, &stored), expected, "seed {seed}, both leaving and stored");
             state.stored();
         }
         let checkpoint = state.checkpoint(&stored).unwrap();
@@ -175,12 +201,21 @@ fn run(seed: u64, window: WindowKind) -> bool {
         assert_eq!(read(&state, &stored), expected, "seed {seed}");
     }
     in_flight.into_iter().for_each(|checkpoint| stored.write(checkpoint));
-    assert!(stored == replay(&definition, &all), "seed {seed}: the stored bytes differ");
+    let mut replayed = replay(&definition, &all);
+    if collects {
+        // The serial numbers of collected values depend on the checkpoints.
+        assert_eq!(stored.values.len(), replayed.values.len(), "seed {seed}");
+        replayed.values.clone_from(&stored.values);
+    }
+    assert!(stored == replayed, "seed {seed}: the stored bytes differ");
     !ever.is_subset(&stored.values)
 }
 
 fn run_seeds(seeds: u64, window: WindowKind) {
-    assert!(0 < (0..seeds).filter(|&seed| run(seed, window)).count(), "nothing was deleted");
+    for collects in [false, true] {
+        let deleting = (0..seeds).filter(|&seed| run(seed, window, collects));
+        assert!(0 < deleting.count(), "nothing was deleted");
+    }
 }
 
 #[test]

@@ -121,6 +121,7 @@ fn definition(random: &mut Random, rows: &RecordBatch) -> Arc<Definition> {
         nullable: false,
         arguments: vec![Arc::new(Column { place, window: None })],
         filter: None,
+        collector: None,
     };
     Arc::new(Definition {
         input: rows.schema(),
