@@ -17,6 +17,11 @@ async fn subscriptions_begin_with_their_call_and_resume_without_a_history() -> R
 }
 
 #[tokio::test]
+async fn subscriptions_outlive_an_alter_that_keeps_their_columns() -> Result<()> {
+    run(&["unittest", "changes.test_alter"]).await
+}
+
+#[tokio::test]
 async fn subscribers_and_sinks_resume_through_kills() -> Result<()> {
     run_with_postgres("changes.test_kills").await
 }
