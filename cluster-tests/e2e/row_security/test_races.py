@@ -1,11 +1,11 @@
-"""Creates a policy while another session changes the table that it reads."""
+"""Creates a policy while another session changes its table, or one that it reads."""
 
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import psycopg
 
-from row_security.case import Case
+from row_security.case import PASSWORD, Case
 
 CHANGES = [
     "DROP STREAM {}",
@@ -32,3 +32,20 @@ class Races(Case):
             policy = f"CREATE POLICY p ON t{number} USING (id IN (SELECT member FROM {members}))"
             outcomes = pool.map(succeeds, sessions, [policy, change.format(members)])
             self.assertEqual(sum(outcomes), 1, change)
+
+    def test_an_update_skips_the_rows_that_a_new_policy_hides(self) -> None:
+        self.node.sql(f"CREATE ROLE ann LOGIN PASSWORD '{PASSWORD}'")
+        self.node.sql("CREATE TABLE t (id INT PRIMARY KEY, n BIGINT)")
+        self.node.sql("INSERT INTO t VALUES (1, 0), (2, 0)")
+        self.node.sql("GRANT SELECT, UPDATE ON t TO ann")
+        ann = self.enterContext(self.node.connect(user="ann", password=PASSWORD))
+        pool = self.enterContext(ThreadPoolExecutor(1))
+        # The subquery takes time between the read of the rows and their check.
+        update = "UPDATE t SET n = (SELECT max(g % 7) FROM generate_series(1, 3000000) s (g))"
+        for _ in range(10):
+            created = pool.submit(self.node.sql, "CREATE POLICY p ON t USING (id = 1)")
+            while not created.done():
+                self.assertIn(ann.execute(update).rowcount, (1, 2))
+            created.result()
+            self.assertEqual(ann.execute(update).rowcount, 1)
+            self.node.sql("DROP POLICY p ON t")

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use alluvium_core::meta::access::RowCommand;
+use alluvium_core::meta::access::{RowCommand, RowsVisible};
 use alluvium_core::schema::table::{NO_ROW, REPLACES};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::rows::own_bytes;
@@ -20,6 +20,7 @@ use super::returning::Carried;
 use super::statements::{Change, EXCLUDED, EXISTING, Existing, Verb};
 use crate::catalog::Tables;
 use crate::context::appends::in_pieces;
+use crate::context::row_policy::writes::is_violation;
 use crate::context::{Context, in_memory, staging};
 use crate::events::{self, Keys, Marks};
 use crate::host::Freshness;
@@ -129,7 +130,31 @@ impl<'a> Attempts<'a> {
     }
 
     /// Computes the rows that are still to be written.
+    ///
+    /// An `UPDATE` or `DELETE` consults the policies to plan, to read and to check its rows. It
+    /// starts over if they have changed meanwhile.
     pub async fn prepare(&mut self) -> Result<Prepared, SqlError> {
+        let (bytes, notice_count) = (self.memory.size(), self.notices.len());
+        loop {
+            let before = self.allowed_rows();
+            let outcome = Box::pin(self.prepare_once()).await;
+            let has_failed = outcome.as_ref().is_err_and(|error| !is_violation(error));
+            if has_failed || self.change.proposed.is_some() || before == self.allowed_rows() {
+                return outcome;
+            }
+            self.memory.resize(bytes);
+            self.notices.truncate(notice_count);
+        }
+    }
+
+    /// Returns the rows that the present policies let the statement read, change and write.
+    fn allowed_rows(&self) -> [RowsVisible; 3] {
+        let rights = self.context.rights();
+        let (name, command) = (&self.change.table.definition.name, self.change.verb.command());
+        [rights.rows(name), rights.existing_rows(name, command), rights.new_rows(name, command)]
+    }
+
+    async fn prepare_once(&mut self) -> Result<Prepared, SqlError> {
         let change = self.change;
         let prepared = match (&change.proposed, &change.existing) {
             (Some((insert, names_hidden)), _) => self.insert(insert, *names_hidden).await?,
