@@ -64,12 +64,15 @@ class Moves(FoldCase):
             old.sql(statement)
         until(partial(self.has_no_visits, old))
 
-        # With a group for each event, the middle of the largest file holds nothing but groups.
+        # With a group for each event, the middle of a large file holds nothing but groups. A kill
+        # during a compaction leaves them in two files, of which only one is in use.
         old.kill()
-        largest = max(old.folder.glob("data/state/*.sst"), key=lambda path: path.stat().st_size)
-        content = bytearray(largest.read_bytes())
-        content[len(content) // 2] ^= 1
-        largest.write_bytes(content)
+        files = {path: bytearray(path.read_bytes()) for path in old.folder.glob("data/state/*.sst")}
+        largest = max(map(len, files.values()))
+        for path, content in files.items():
+            if largest <= 2 * len(content):
+                content[len(content) // 2] ^= 1
+                path.write_bytes(content)
         old.start()
         query = "SELECT sum(n) FROM total"
         until(lambda: old.error(query) and "not imported yet" in old.output())
