@@ -24,6 +24,7 @@ mod models;
 pub mod ordered;
 mod percentile;
 pub(crate) mod resolve;
+mod sorted_list;
 mod values;
 
 use std::sync::Arc;

@@ -3,6 +3,8 @@
 //! - The planner may reverse the order of a call to share a sort with another. With `DISTINCT`,
 //!   `array_agg` and `string_agg` do not turn their result back.
 //! - `percentile_cont` rounds the weight of its interpolation to six digits.
+//! - Without `DISTINCT`, the two lists take over 150 bytes for a value. After a merge, each nested
+//!   value also counts the buffers that it shares with all the others.
 
 use std::sync::Arc;
 
@@ -16,8 +18,10 @@ use datafusion::logical_expr::{
     Signature,
 };
 use datafusion::physical_expr::PhysicalSortExpr;
+use datafusion::physical_expr::expressions::Literal;
 
 use super::percentile::Percentile;
+use super::sorted_list::SortedList;
 
 const PERCENTILE: &str = "percentile_cont";
 
@@ -50,6 +54,16 @@ impl AggregateUDFImpl for OrderedAggregate {
                 is_reversed: false,
                 ..args
             });
+        }
+        let is_sorted_list =
+            self.name() != PERCENTILE && !args.is_distinct && !args.order_bys.is_empty();
+        // DataFusion refuses any other delimiter.
+        let has_constants = args.exprs[1..].iter().all(|it| it.is::<Literal>());
+        if is_sorted_list
+            && has_constants
+            && let Some(list) = SortedList::new(&args)?
+        {
+            return Ok(Box::new(list));
         }
         self.0.accumulator(args)
     }
