@@ -21,6 +21,7 @@ DATAFLOW_CALLS = [
     "string_agg(item::TEXT, ', ' ORDER BY at)",
     "json_agg(item ORDER BY cents)",
     "count(DISTINCT (item, cents % 2))",
+    "count(DISTINCT item, cents % 2)",
     f"sum({AGE})",
     f"avg({AGE})",
     "sum(item * INTERVAL '1 month 1 second')",
@@ -103,3 +104,17 @@ class CollectingFolds(FoldCase):
         with killed(node):
             pass
         self.assert_view(node, "total", (120006, 3, 70003))
+
+    def test_queries_and_audits_of_many_nested_values_fit_into_a_small_node(self) -> None:
+        [node] = self.start(1, "--memory-bytes=256MB", total="SELECT count(*) AS n FROM orders")
+        calls = """json_agg(item ORDER BY cents DESC, item) AS items,
+            string_agg(item::TEXT, ',' ORDER BY cents, item) AS line,
+            count(DISTINCT (customer, item)) AS pairs, count(DISTINCT item, cents) AS prices"""
+        self.replace(node, "total", f"AS SELECT count(*) AS n, {calls} FROM orders")
+        count = 60_000
+        node.sql(f"INSERT INTO orders SELECT 'bob', value, value + 101, now() FROM range({count})")
+        items = [1, 1, *range(count)]
+        expected = (items[::-1], ",".join(map(str, items)), count + 1, count + 1)
+        self.assertTrue(node.sql(f"SELECT {calls} FROM orders") == [expected])
+        self.assertTrue(node.sql("TABLE total") == [(count + 5, *expected)])
+        self.assert_audits([node], "total")

@@ -38,6 +38,7 @@ use crate::distributed::stages::Stages;
 use crate::foreign::aggregates::RemoteAggregates;
 use crate::optimizer::cooperative_join::CooperativeJoins;
 use crate::optimizer::count_distinct::GroupedCountDistinct;
+use crate::optimizer::distinct_rows::DistinctRows;
 use crate::optimizer::eager_aggregation::EagerAggregation;
 use crate::optimizer::filter_pushdown::UnambiguousFilterPushdown;
 use crate::optimizer::join_keys::DynamicFilters;
@@ -159,6 +160,7 @@ fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     let mut rules = Optimizer::new().rules;
     let index = rules.iter().position(|rule| rule.name() == SingleDistinctToGroupBy::new().name());
     let index = index.expect("DataFusion has this rule");
+    rules.insert(index + 1, Arc::new(DistinctRows));
     rules.insert(index, Arc::new(GroupedCountDistinct::new()));
     let index = rules.iter().position(|rule| rule.name() == ExtractEquijoinPredicate::new().name());
     rules.insert(index.expect("DataFusion has this rule"), Arc::new(NullSafeKeys));

@@ -7,6 +7,7 @@ pub(crate) mod count_distinct;
 pub(crate) mod date_filters;
 pub(crate) mod dictionary_like;
 pub(crate) mod direct_aggregate;
+pub(crate) mod distinct_rows;
 pub(crate) mod eager_aggregation;
 pub(crate) mod fast_expressions;
 pub(crate) mod filter_pushdown;

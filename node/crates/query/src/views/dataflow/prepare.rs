@@ -18,14 +18,18 @@ use datafusion::logical_expr::{
 use datafusion::optimizer::{Optimizer, OptimizerContext};
 
 use super::{durations, grouping_sets, series, temporal};
-use crate::optimizer::leaf_expressions;
+use crate::optimizer::{distinct_rows, leaf_expressions};
 use crate::views::fold::aggregate_calls::call_of;
 use crate::views::window_rewrite;
 
 /// The rules that do not help a dataflow. It has its own state for `DISTINCT` aggregates, and needs
 /// each `LIMIT` next to its `ORDER BY`.
-const SKIPPED_RULES: [&str; 3] =
-    ["grouped_count_distinct", upstream::SINGLE_DISTINCT_RULE, upstream::PUSH_DOWN_LIMIT_RULE];
+const SKIPPED_RULES: [&str; 4] = [
+    "grouped_count_distinct",
+    distinct_rows::RULE,
+    upstream::SINGLE_DISTINCT_RULE,
+    upstream::PUSH_DOWN_LIMIT_RULE,
+];
 
 const PLACE: &str = "_place";
 
