@@ -129,6 +129,9 @@ pub const INHERITED_STATE: u32 = 11;
 /// From this version on, the catalog stores the plans of dataflows.
 pub const STORED_PLANS: u32 = 11;
 
+/// From this version on, an owner holds the request of a remote reader until its partition changes.
+pub const HELD_REQUESTS: u32 = 11;
+
 /// From this version on, a stream can gain partitions and choose its partitioner.
 const GROWTH: u32 = 11;
 

@@ -10,15 +10,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use alluvium_core::ids::{NodeId, Offset};
+use alluvium_core::meta::version::HELD_REQUESTS;
 use futures::future::join_all;
 
 use super::handle::{PartitionHandle, Serving};
 use super::owner_request::SUCCESSOR_INTERVAL;
 use crate::peer::PeerResponse;
 use crate::peer::changes::HOLD_MAX;
-
-/// The cluster version from which all nodes hold requests.
-const HELD_REQUESTS: u32 = 11;
 
 /// The pause before a replica that has failed is asked again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
