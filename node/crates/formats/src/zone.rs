@@ -113,6 +113,15 @@ impl Zone {
         }
     }
 
+    /// Returns the offset in microseconds for each week of 70 years from 1970. Later years repeat
+    /// the changes of those.
+    #[must_use]
+    pub fn weekly_offsets(&self) -> Vec<i64> {
+        const WEEK_MICROS: i64 = 7 * 86_400_000_000;
+        let offset = |week: i64| i64::from(self.offset_seconds(week * WEEK_MICROS)) * 1_000_000;
+        (0..=70 * 52).map(offset).collect()
+    }
+
     /// Returns the abbreviation in use at an instant, such as `CEST`, or else the offset.
     #[must_use]
     pub fn abbreviation(&self, utc_micros: i64) -> String {

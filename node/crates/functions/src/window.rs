@@ -40,9 +40,6 @@ pub(crate) const DECLARATIONS: &[Declaration] = &[
 const PANES_MAX: i64 = 10_000;
 const DAY_MICROS: i64 = 86_400_000_000;
 
-/// The weeks from 1970 on in which a zone's changes are looked for. Later years repeat them.
-const ZONE_WEEKS: i64 = 70 * 52;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Kind {
     Tumble,
@@ -234,8 +231,8 @@ pub fn tumble_of(call: &ScalarFunction) -> Option<(&Expr, i64)> {
 /// set back within it.
 fn longest(size: i64, zone: &Expr) -> Option<i64> {
     let zone = Zone::parse_argument(zone.as_literal()?.try_as_str()??).ok()?;
-    let offset = |week: i64| i64::from(zone.offset_seconds(week * 7 * DAY_MICROS)) * 1_000_000;
-    let setbacks = (0..ZONE_WEEKS).map(|week| offset(week) - offset(week + 1));
+    let offsets = zone.weekly_offsets();
+    let setbacks = offsets.windows(2).map(|pair| pair[0] - pair[1]);
     // Short windows that fill the repeated time exactly occur twice instead of growing.
     let growth = setbacks.filter(|setback| DAY_MICROS <= size || setback % size != 0).max();
     size.checked_add(growth.unwrap_or(0).max(0))

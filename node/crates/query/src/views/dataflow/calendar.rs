@@ -11,9 +11,6 @@ use datafusion::logical_expr::{Expr, ExprSchemable, lit};
 use super::builder::column_of;
 use super::lags::{is_time, micros_of};
 
-/// The weeks from 1970 in which the offsets of a zone are sampled.
-const ZONE_WEEKS: i64 = 70 * 52;
-
 /// An operand, and the least and the most that an operation adds to it.
 pub(super) type Move<'a> = (&'a Expr, i64, i64);
 
@@ -129,8 +126,7 @@ fn clock_change(zone: &[Expr]) -> Option<i64> {
 /// Returns the least and the greatest offset of a constant zone from UTC.
 fn offsets_of(zone: &Expr) -> Option<(i64, i64)> {
     let zone = Zone::parse_argument(text_of(zone)?).ok()?;
-    let offset = |week: i64| i64::from(zone.offset_seconds(week * 7 * DAY_MICROS)) * 1_000_000;
-    let offsets = Vec::from_iter((0..ZONE_WEEKS).map(offset));
+    let offsets = zone.weekly_offsets();
     Some((*offsets.iter().min()?, *offsets.iter().max()?))
 }
 
