@@ -4,6 +4,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import psycopg
+from federation.servers import until
+from transactions.sessions import WAIT_SECONDS, in_background, waiting
 
 from row_security.case import PASSWORD, Case
 
@@ -49,3 +51,19 @@ class Races(Case):
             created.result()
             self.assertEqual(ann.execute(update).rowcount, 1)
             self.node.sql("DROP POLICY p ON t")
+
+    def test_a_waiting_query_locks_no_row_that_a_new_policy_only_shows(self) -> None:
+        self.node.sql(f"CREATE ROLE bob LOGIN PASSWORD '{PASSWORD}'")
+        self.node.sql("CREATE TABLE jobs (id INT PRIMARY KEY)")
+        self.node.sql("INSERT INTO jobs VALUES (1), (2), (3)")
+        self.node.sql("GRANT SELECT, UPDATE ON jobs TO bob")
+        self.node.sql("CREATE POLICY own ON jobs USING (id <> 2)")
+        bob = self.enterContext(self.node.connect(user="bob", password=PASSWORD))
+        other = self.enterContext(self.node.connect())
+        with other.transaction():
+            other.execute("DELETE FROM jobs WHERE id = 1")
+            first = "SELECT id FROM jobs ORDER BY id LIMIT 1 FOR UPDATE"
+            locked = in_background(lambda: bob.execute(first).fetchall())
+            until(lambda: waiting(self.node) == 1)
+            self.node.sql("CREATE POLICY shown ON jobs FOR SELECT USING (true)")
+        self.assertEqual(locked.result(WAIT_SECONDS), [(3,)])

@@ -119,6 +119,7 @@ impl Candidates {
             limit_by: Vec::new(),
         });
         let mut rows = collect(&select.context, query, memory).await?;
+        select.check_policies()?;
 
         // Take the keys and versions off the rows.
         let count = rows.batch.num_rows();

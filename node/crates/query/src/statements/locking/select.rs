@@ -36,6 +36,8 @@ pub(super) struct Target {
     pub nonblock: Option<NonBlock>,
     /// The name by which the query knows the table.
     known_as: String,
+    /// True if the query reads the table as [`CHANGEABLE`].
+    is_restricted: bool,
     /// The columns of the key, and then the version.
     pub columns: Vec<Expr>,
 }
@@ -62,6 +64,23 @@ impl LockingSelect {
         }
         hidden_columns::rewrite_query(&mut query, &|name| *name == changeable())?;
         Ok(LockingSelect { context, query, targets, limit, offset })
+    }
+
+    /// Fails if a policy has changed, so that the query sees rows that the caller may not update.
+    pub fn check_policies(&self) -> Result<(), SqlError> {
+        let rights = self.context.rights();
+        for target in self.targets.iter().filter(|target| !target.is_restricted) {
+            let table = &target.table.definition.name;
+            if rights.existing_rows(table, RowCommand::Update) != rights.rows(table) {
+                let reason = format!(
+                    "the policies of table \"{table}\" changed during the statement; try again"
+                );
+                return Err(
+                    SqlError::unavailable(reason).with_state(SqlState::SerializationFailure)
+                );
+            }
+        }
+        Ok(())
     }
 }
 
@@ -140,7 +159,8 @@ impl Search {
         if used.alias.as_ref().is_some_and(|alias| !alias.columns.is_empty()) {
             return Err(not_allowed("a list of column names after a table"));
         }
-        if self.restrict(&table.definition.name)? {
+        let is_restricted = self.restrict(&table.definition.name)?;
+        if is_restricted {
             *used.name = changeable();
             used.keep_known_as(&known_as);
         }
@@ -153,7 +173,7 @@ impl Search {
             let path = qualifier.iter().map(String::as_str).chain([name]);
             Expr::CompoundIdentifier(path.map(|part| Ident::with_quote('"', part)).collect())
         }));
-        self.targets.push(Target { table, nonblock, known_as, columns });
+        self.targets.push(Target { table, nonblock, known_as, is_restricted, columns });
         Ok(())
     }
 
