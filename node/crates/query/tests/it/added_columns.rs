@@ -131,6 +131,27 @@ async fn a_lost_value_is_found_after_compaction_has_moved_it() {
 }
 
 #[tokio::test]
+async fn a_value_that_is_yet_to_be_applied_keeps_the_rows_of_a_compacted_table() {
+    let world = scores().await;
+    world.script("UPDATE t SET score = score + 1; TABLE t").await;
+    let store = world.host.store_of("t");
+    let narrow = store.contents().clone();
+
+    // The log starts at a snapshot. A plain event and a later snapshot have the value.
+    world.script("ALTER TABLE t ADD COLUMN tier INT DEFAULT 7").await;
+    compact(&world, "t", false).await;
+    compact(&world, "t", true).await;
+    world.script("UPDATE t SET tier = 8 WHERE id = 1").await;
+    compact(&world, "t", false).await;
+
+    // Leave the state at the start of the log.
+    *store.contents() = narrow;
+    restart(&world);
+    assert_eq!(world.rows(ROWS).await, "1,31,8\n2,21,7\n3,21,7\n");
+    assert!(is_marked(&world.host.store_of("t")));
+}
+
+#[tokio::test]
 async fn the_views_of_a_table_keep_their_state() {
     let world = scores().await;
     let script = "CREATE MATERIALIZED VIEW total AS SELECT sum(score) FROM t;
