@@ -82,6 +82,11 @@ async fn a_fold_gains_a_measure() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_key_within_json_is_erased() -> Result<()> {
+    run(&["unittest", "retention.test_erased_fields"]).await
+}
+
+#[tokio::test]
 async fn a_fold_gains_the_aggregates_of_dataflows() -> Result<()> {
     run(&["unittest", "retention.test_collecting_folds"]).await
 }

@@ -8,6 +8,7 @@
 //! ```text
 //! erasure:  id u64 | cut: frontier | counted: frontier | stream u64
 //!           | sources: list of (source u16 | list of u16) | keys: list of 32 bytes
+//!           | path: list of text
 //! erasures: newest u64 | forgotten u64 | list of (stream u64 | schema version u32)
 //!           | list of erasure
 //! command:  list of (view u64 | erasure)
@@ -47,6 +48,8 @@ pub struct Erasure {
     pub sources: KeyColumns,
     /// The hashes of the erased keys.
     pub keys: BTreeSet<KeyHash>,
+    /// If the column of the key has JSON documents, the names that lead to the key within them.
+    pub path: Vec<String>,
 }
 
 /// The erasures of one dataflow.
@@ -115,6 +118,8 @@ impl Erasure {
         }
         writer.count(self.keys.len());
         self.keys.iter().for_each(|key| writer.raw(key));
+        writer.count(self.path.len());
+        self.path.iter().for_each(|name| writer.text(name));
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Erasure, Malformed> {
@@ -136,8 +141,12 @@ impl Erasure {
             keys.push(key);
         }
         check_ascending(keys.iter())?;
+        let mut path = Vec::new();
+        for _ in 0..reader.count(4)? {
+            path.push(reader.text()?.to_owned());
+        }
         let sources = KeyColumns::from_iter(sources);
-        Ok(Erasure { id, stream, cut, counted, sources, keys: BTreeSet::from_iter(keys) })
+        Ok(Erasure { id, stream, cut, counted, sources, keys: BTreeSet::from_iter(keys), path })
     }
 }
 

@@ -30,6 +30,7 @@ pub(crate) mod expand;
 pub(crate) mod explain;
 mod expression_text;
 pub(super) mod fold;
+mod json_fields;
 mod placeholder;
 pub(crate) mod query_text;
 pub(crate) mod validation;

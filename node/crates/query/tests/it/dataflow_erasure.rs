@@ -82,9 +82,10 @@ fn remove(world: &World, entries_max: usize, slice_bytes: usize, steps_max: u64)
         (plan.streams[plan.scans[source].stream].id == stream).then_some((source as u16, key))
     }));
     let key: ArrayRef = Arc::new(StringViewArray::from(vec![HER]));
-    let keys = plan.graph.plan_erasure(&sources).unwrap().hashes(&[key], sha256).unwrap();
+    let keys = plan.graph.plan_erasure(&sources, &[]).unwrap().hashes(&[key], sha256).unwrap();
     let cut = Frontier::default();
-    let erasure = Erasure { id: 1, stream, counted: cut.clone(), cut, sources, keys };
+    let erasure =
+        Erasure { id: 1, stream, counted: cut.clone(), cut, sources, keys, path: Vec::new() };
     let eraser = Eraser::new(&plan.graph, &erasure, sha256).unwrap();
     let limits = Limits {
         bytes_max: 1 << 30,

@@ -116,7 +116,7 @@ impl Eraser {
     /// # Errors
     /// Fails if [`Graph::plan_erasure`] does.
     pub fn new(graph: &Graph, erasure: &Erasure, hash: HashKey) -> Result<Eraser, Obstacle> {
-        let mut plan = graph.plan_erasure(&erasure.sources)?;
+        let mut plan = graph.plan_erasure(&erasure.sources, &erasure.path)?;
         plan.add_row_tasks(&erasure.sources);
         let keys = plan.keys(erasure.keys.clone(), hash);
         Ok(Eraser { sources: erasure.sources.clone(), keys, plan })
@@ -232,7 +232,8 @@ impl Eraser {
             Some(_) if self.plan.rereads => Ok(batch.clone()),
             Some(key) if !key.is_empty() => {
                 let copies = vec![key.iter().copied().map(usize::from).collect()];
-                let finder = Finder { copies, form: 0, is_total: true, tag: None };
+                let form = self.plan.source_form();
+                let finder = Finder { copies, form, is_total: true, tag: None };
                 filter_record_batch(batch, &self.keys.find(&finder, batch.columns())?.into())
             }
             _ => Ok(batch.slice(0, 0)),

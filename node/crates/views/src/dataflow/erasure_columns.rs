@@ -11,6 +11,9 @@ use crate::fold::{Derivation, Embedding, Evaluate};
 /// The form by which a widened erasure compares keys.
 pub(super) const WIDE_FORM: usize = 1;
 
+/// The form that the sources have if the key is a field of JSON. Such an erasure is not widened.
+pub(super) const DOCUMENT_FORM: usize = 1;
+
 /// What one column has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Value {
@@ -56,6 +59,8 @@ pub(super) struct Trace {
     /// True if the erasure is [widened](super::erasure_trace), so that all forms find the same
     /// keys.
     pub is_widened: bool,
+    /// The form in which the sources have the key: the first, or [`DOCUMENT_FORM`].
+    pub source_form: usize,
 }
 
 /// The columns by which erased rows are found.
@@ -77,6 +82,8 @@ pub(super) enum Form {
     Spelled(usize, Arc<dyn Evaluate>),
     /// A value that has the key among its components.
     Embedded(Embedding),
+    /// A JSON document that has the key at this path.
+    Document(Vec<String>),
 }
 
 /// The forms after the first.
@@ -230,7 +237,10 @@ impl Trace {
             }
             _ => None,
         });
-        let form = keys.clone().map(|(_, _, form, _)| form).min()?;
+        // A document finds all rows, even if its field is shown only in some.
+        let forms =
+            keys.clone().map(|(_, _, form, is_total)| (!(is_total && self.is_plain(form)), form));
+        let (_, form) = forms.min()?;
         let has_others =
             keys.clone().any(|key| key.2 != form) || self.columns.contains(&Value::Computed);
         let keys = Vec::from_iter(keys.filter(|key| key.2 == form));
@@ -253,7 +263,12 @@ impl Trace {
 
     /// Returns true if two forms find the same keys.
     pub fn are_alike(&self, one: usize, other: usize) -> bool {
-        one == other || self.is_widened
+        one == other || self.is_widened || (self.is_plain(one) && self.is_plain(other))
+    }
+
+    /// Returns true if a form has the key just as the condition has it.
+    fn is_plain(&self, form: usize) -> bool {
+        form == 0 || form == self.source_form
     }
 
     /// Returns the trace after rows were removed by one form. Another form would select others.
@@ -268,10 +283,11 @@ impl Trace {
     /// Returns the trace with the forms that it had `before` rows were found by the plain key, as
     /// far as no other key shares those.
     pub fn with_exact_forms(&self, before: &Trace, forms: &[Form]) -> Trace {
-        let is_plain = before.finder().is_some_and(|finder| finder.form == 0);
+        let is_plain = before.finder().is_some_and(|finder| self.is_plain(finder.form));
         let is_exact = |form: usize| match &forms[form - 1] {
             Form::Spelled(of, spelling) => *of == 0 && spelling.is_injective(),
             Form::Embedded(embedding) => embedding.is_exact(),
+            Form::Document(_) => true,
         };
         self.with(self.columns.iter().zip(&before.columns).map(|(own, former)| match *former {
             Value::Key { form: form @ 1.., .. } if is_plain && is_exact(form) => *former,
@@ -296,8 +312,8 @@ impl Trace {
 
         let mut values = Vec::new();
         for column in read.into_iter().filter(|it| self.columns[*it] != Value::Other) {
-            let value = self.columns[column];
-            values.push(match (value, expression.derivation(column)) {
+            let (value, derivation) = self.operand(expression, column, forms);
+            values.push(match (value, derivation) {
                 _ if expression.is_trivial() => return value,
                 (_, Derivation::Identity { spelling: None, is_total: true }) => value,
                 (_, Derivation::Identity { spelling: None, .. }) => value.in_some_rows(),
@@ -320,6 +336,28 @@ impl Trace {
             });
         }
         Value::combined(&values)
+    }
+
+    /// Returns what an expression reads of a column, and what it keeps of that. Of a document that
+    /// it does not copy, that is the key within it.
+    fn operand(
+        &self,
+        expression: &dyn Evaluate,
+        column: usize,
+        forms: &[Form],
+    ) -> (Value, Derivation) {
+        let (value, derivation) = (self.columns[column], expression.derivation(column));
+        if let Value::Key { part, form: DOCUMENT_FORM, is_total } = value.owned()
+            && let Form::Document(path) = &forms[DOCUMENT_FORM - 1]
+            && !matches!(derivation, Derivation::Identity { spelling: None, .. })
+        {
+            let key = Value::Key { part, form: 0, is_total };
+            return match expression.field_derivation(column, path) {
+                Some(own) => (value.origin().map_or(key, |origin| key.shared_by(origin)), own),
+                None => (value.obscured(), Derivation::Unknown),
+            };
+        }
+        (value, derivation)
     }
 
     /// Returns a value in another spelling, if rows can be found by that.

@@ -16,6 +16,7 @@ use arrow::row::{RowConverter, SortField};
 
 use super::changes::Changes;
 use super::erasure_columns::{Finder, Form, Forms, WIDE_FORM};
+use super::erasure_documents::texts_at;
 use super::erasure_listings::Listing;
 use crate::floats::canonical;
 use crate::fold::spell;
@@ -83,8 +84,13 @@ impl Keys {
 
     /// Returns for each row whether these columns have an erased key in this form.
     pub fn are_erased(&self, key: &[ArrayRef], form: usize) -> Result<Vec<bool>, ArrowError> {
-        if let Some(Form::Embedded(embedding)) = form.checked_sub(1).map(|it| &self.forms[it]) {
-            return Ok(embedding.search((form as u16, 0), self.hash).find(&key[0], &self.hashes));
+        match form.checked_sub(1).map(|it| &self.forms[it]) {
+            Some(Form::Embedded(embedding)) => {
+                let search = embedding.search((form as u16, 0), self.hash);
+                return Ok(search.find(&key[0], &self.hashes));
+            }
+            Some(Form::Document(path)) => return self.are_erased(&[texts_at(&key[0], path)?], 0),
+            Some(Form::Spelled(..)) | None => {}
         }
         let hashes = key_hashes(key, form, self.hash)?;
         let mut found = Vec::from_iter(hashes.iter().map(|hash| self.hashes.contains(hash)));

@@ -70,7 +70,8 @@ impl Trace {
         let Listing { kind, form, key_type } = known[index].clone();
         let can_be_read =
             key_type.is_string() || key_type.is_integer() || json_wrapper(&key_type).is_some();
-        (kind == ListingKind::Items && can_be_read).then(|| {
+        let has_documents = form != 0 && form == self.source_form;
+        (kind == ListingKind::Items && can_be_read && !has_documents).then(|| {
             let listing = Listing { kind: ListingKind::JsonItems, form, key_type };
             Value::Shared(origin, Share::Listed(listing.index_in(known)))
         })

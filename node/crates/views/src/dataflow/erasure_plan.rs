@@ -6,7 +6,7 @@ use std::slice::from_ref;
 use alluvium_core::lineage::KeyHash;
 use arrow::array::ArrayRef;
 
-use super::erasure_columns::{Finder, Form, Forms};
+use super::erasure_columns::{DOCUMENT_FORM, Finder, Form, Forms};
 use super::erasure_keys::{HashKey, Keys, key_hashes};
 use super::erasure_listings::Listing;
 use super::erasure_mentions::Mention;
@@ -154,13 +154,22 @@ impl ErasurePlan {
     /// Returns true if each form is a value, such as JSON, in which no key looks like another.
     #[must_use]
     pub fn has_exact_forms(&self) -> bool {
-        self.forms.iter().all(|form| matches!(form, Form::Embedded(place) if place.is_exact()))
+        self.forms.iter().all(|form| match form {
+            Form::Spelled(..) => false,
+            Form::Embedded(place) => place.is_exact(),
+            Form::Document(_) => true,
+        })
     }
 
     /// Returns true if the erasure looks for keys.
     #[must_use]
     pub fn has_tasks(&self) -> bool {
         !self.tasks.is_empty()
+    }
+
+    /// Returns the form in which the sources have the key.
+    pub(super) fn source_form(&self) -> usize {
+        if matches!(self.forms.first(), Some(Form::Document(_))) { DOCUMENT_FORM } else { 0 }
     }
 
     /// Records that some state is not searched for all rows of the erased events.
@@ -194,6 +203,7 @@ impl ErasurePlan {
                 Form::Spelled(earlier, spelling) => {
                     values.extend(forms[*earlier].iter().filter_map(|it| spell(&**spelling, it)));
                 }
+                Form::Document(_) => {}
                 Form::Embedded(embedding) => {
                     let place = (forms.len() as u16, 0);
                     hashes.extend(embedding.hashes(keys, place, hash).ok_or(HAS_LONG_KEY)?);

@@ -84,7 +84,7 @@ impl Tracer<'_> {
         if !finder.is_total {
             self.plan.leave(Remainder::Exceptions);
         }
-        if finder.form != 0 || self.plan.is_widened {
+        if ![0, self.plan.source_form()].contains(&finder.form) || self.plan.is_widened {
             self.plan.effects.insert(ErasureEffect::Spelled);
             self.plan.rereads = true;
         }

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use alluvium_core::meta::erasures::KeyColumns;
 
-use super::erasure_columns::{Flow, Form, Trace, Value};
+use super::erasure_columns::{DOCUMENT_FORM, Flow, Form, Trace, Value};
 use super::erasure_plan::{ErasureEffect, ErasurePlan, Guard, Port, Remainder, Task};
 use super::erasure_unions::MIXES_ROWS;
 use super::graph::{Graph, NodeId, Operator};
@@ -27,7 +27,7 @@ use crate::fold::{Derivation, Evaluate, is_measurement};
 pub type Obstacle = &'static str;
 
 pub(super) const KEEPS_VALUES: Obstacle = "may have deleted values in its state, but cannot search for them: that needs a condition \
-     with = or IN, on columns that the view stores in a recognizable form";
+     with = or IN, on columns or one JSON field (->>) that the view stores in a recognizable form";
 
 /// One attempt to plan an erasure.
 pub(super) struct Tracer<'a> {
@@ -49,15 +49,23 @@ pub(super) struct Tracer<'a> {
 
 impl Graph {
     /// Plans the removal of some keys from all state after these sources. A source without columns
-    /// is only read again.
+    /// is only read again. With a `path`, the keys are a field of the JSON in the sources' column.
     ///
     /// # Errors
     /// Returns why the keys cannot be removed.
-    pub fn plan_erasure(&self, sources: &KeyColumns) -> Result<ErasurePlan, Obstacle> {
+    pub fn plan_erasure(
+        &self,
+        sources: &KeyColumns,
+        path: &[String],
+    ) -> Result<ErasurePlan, Obstacle> {
+        if !path.is_empty() {
+            return self.plan_by(sources, Some(&Form::Document(path.to_vec())));
+        }
         self.plan_by(sources, None).or_else(|obstacle| {
             let is_single = sources.values().all(|columns| columns.len() <= 1);
             let mut spellings = self.spellings().into_iter().filter(|_| is_single);
-            spellings.find_map(|wide| self.plan_by(sources, Some(&wide)).ok()).ok_or(obstacle)
+            let widened = |spelling| self.plan_by(sources, Some(&Form::Spelled(0, spelling))).ok();
+            spellings.find_map(widened).ok_or(obstacle)
         })
     }
 
@@ -83,15 +91,12 @@ impl Graph {
         spellings
     }
 
-    /// Plans an erasure, which is widened if there is a spelling for that.
-    fn plan_by(
-        &self,
-        sources: &KeyColumns,
-        wide: Option<&Arc<dyn Evaluate>>,
-    ) -> Result<ErasurePlan, Obstacle> {
+    /// Plans an erasure, given the document that has the key, or a spelling by which it is widened.
+    fn plan_by(&self, sources: &KeyColumns, given: Option<&Form>) -> Result<ErasurePlan, Obstacle> {
         let parts = sources.values().map(Vec::len).max().unwrap_or(0);
+        let form = if matches!(given, Some(Form::Document(_))) { DOCUMENT_FORM } else { 0 };
         let seeds = BTreeMap::from_iter(sources.iter().map(|(source, columns)| {
-            let key = |part| Value::Key { part, form: 0, is_total: true };
+            let key = |part| Value::Key { part, form, is_total: true };
             let values = (0..columns.len()).map(|part| (usize::from(columns[part]), key(part)));
             (usize::from(*source), values.collect())
         }));
@@ -101,11 +106,8 @@ impl Graph {
         let attempt = |retracts| {
             let run = |uses_tags| {
                 let mut tracer = Tracer { uses_tags, ..Tracer::new(self, retracts) };
-                tracer
-                    .plan
-                    .forms
-                    .extend(wide.map(|spelling| Form::Spelled(0, Arc::clone(spelling))));
-                tracer.plan.is_widened = wide.is_some();
+                tracer.plan.forms.extend(given.cloned());
+                tracer.plan.is_widened = matches!(given, Some(Form::Spelled(..)));
                 tracer.run(&seeds, parts)
             };
             run(true).or_else(|_| run(false))
@@ -199,6 +201,7 @@ impl<'a> Tracer<'a> {
                         flow: Flow::Events,
                         tag: None,
                         is_widened: self.plan.is_widened,
+                        source_form: self.plan.source_form(),
                     }
                 }),
                 _ => self.through(id, &inputs)?,

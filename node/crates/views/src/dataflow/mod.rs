@@ -56,6 +56,7 @@ mod deferred;
 mod encoded_length;
 mod erasure;
 mod erasure_columns;
+mod erasure_documents;
 mod erasure_frames;
 mod erasure_joins;
 mod erasure_keys;

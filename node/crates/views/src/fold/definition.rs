@@ -40,6 +40,19 @@ pub trait Evaluate: Send + Sync + Debug {
         Derivation::Unknown
     }
 
+    /// Returns what the value keeps of the text at a path in a JSON column. Returns `None` if it
+    /// may keep a larger part of the document.
+    fn field_derivation(&self, column: usize, path: &[String]) -> Option<Derivation> {
+        let _ = (column, path);
+        None
+    }
+
+    /// Returns a path in a JSON column and some texts, if the expression is known to be true
+    /// exactly where the field at that path has one of them.
+    fn field_values(&self) -> Option<(Vec<String>, Vec<String>)> {
+        None
+    }
+
     /// Returns true if a [spelling](Derivation) is known to give no two keys the same value.
     fn is_injective(&self) -> bool {
         false

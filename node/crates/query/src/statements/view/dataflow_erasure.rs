@@ -48,6 +48,8 @@ pub(crate) struct Plan {
 struct Effect {
     /// Those that lose the rows with the erased keys.
     erased: KeyColumns,
+    /// See [`Condition::path`].
+    path: Vec<String>,
     /// How they lose them.
     plan: ErasurePlan,
     /// The hashes of all forms of the keys.
@@ -137,6 +139,7 @@ pub(crate) async fn plan(
             counted,
             keys: effect.hashes,
             sources: effect.erased,
+            path: effect.path,
         };
         plan.erasures.insert(view.id, erasure);
     }
@@ -213,14 +216,15 @@ fn effect_on(
     let sources = sources_over(plan, stream);
 
     // The sources that have all columns of the condition look for the keys.
-    let mut effect = Effect::default();
+    let path = condition.map(|condition| condition.path.clone()).unwrap_or_default();
+    let mut effect = Effect { path, ..Effect::default() };
     if let Some(keys) = keys {
         for (source, schema) in &sources {
             effect.erased.extend(key_columns(keys, schema).map(|it| (*source as u16, it)));
         }
-        effect.plan = plan.graph.plan_erasure(&effect.erased).or_else(|_| {
+        effect.plan = plan.graph.plan_erasure(&effect.erased, &effect.path).or_else(|_| {
             effect.add_united(plan, keys, has_expired)?;
-            let united = plan.graph.plan_erasure(&effect.erased);
+            let united = plan.graph.plan_erasure(&effect.erased, &effect.path);
             united.or_else(|obstacle| effect.find_joined_column(plan, keys).ok_or(obstacle))
         })?;
         effect.add_rereads(plan, keys, has_expired)?;
@@ -250,13 +254,17 @@ fn effect_on(
             effect.plan.remainder = Remainder::Events;
         }
         if !has_keys || effect.plan.effects.contains(&ErasureEffect::Stays) {
-            let others = schema.fields().iter().enumerate().filter(|it| !read.contains(&it.0));
+            // A document has other fields beside the key.
+            let has_path = !effect.path.is_empty();
+            let fields = schema.fields().iter().enumerate();
+            let others = fields.filter(|it| has_path || !read.contains(&it.0));
             let names = others.map(|(_, field)| field.name().clone());
             effect.counted.get_or_insert_default().extend(names.filter(|it| !it.starts_with('_')));
         }
     }
     if !effect.plan.has_tasks() {
         effect.erased.clear();
+        effect.path.clear();
     }
     Ok(effect)
 }
@@ -359,13 +367,13 @@ impl Effect {
         }
 
         // The copies plan with these sources too.
-        plan.graph.plan_erasure(&self.erased).map(drop)
+        plan.graph.plan_erasure(&self.erased, &self.path).map(drop)
     }
 
     /// Finds the column in which the other input of a full join has the key under another name.
     /// Only with that column can the `coalesce` of both be searched.
     fn find_joined_column(&mut self, plan: &DataflowPlan, keys: &NamedKeys) -> Option<ErasurePlan> {
-        let key = keys.values().next().filter(|_| keys.len() == 1)?;
+        let key = keys.values().next().filter(|_| keys.len() == 1 && self.path.is_empty())?;
         let lacks_key =
             |source: usize| self.erased.get(&(source as u16)).is_some_and(Vec::is_empty);
         let (source, schema) =
@@ -375,7 +383,7 @@ impl Effect {
         let mut plans = Vec::from_iter(columns.filter_map(|(column, _)| {
             let mut erased = self.erased.clone();
             erased.insert(source as u16, vec![column]);
-            Some((plan.graph.plan_erasure(&erased).ok()?, erased))
+            Some((plan.graph.plan_erasure(&erased, &[]).ok()?, erased))
         }));
         let (found, erased) = plans.pop().filter(|_| plans.is_empty())?;
         self.erased = erased;

@@ -21,7 +21,7 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::Read;
 use alluvium_views::dataflow::{conform, nullable};
 use alluvium_views::fold::{Definition, Evaluate, Groups, KeyHasher, Selection};
-use arrow::array::{ArrayRef, AsArray, RecordBatch, UInt64Array, new_null_array};
+use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray, UInt64Array, new_null_array};
 use arrow::compute::{cast, filter, take};
 use arrow::datatypes::DataType;
 use datafusion::sql::parser::Statement as Parsed;
@@ -70,6 +70,8 @@ pub(super) struct Condition {
     pub fold: Arc<Definition>,
     pub filter: Arc<dyn Evaluate>,
     pub columns: BTreeSet<String>,
+    /// The path of the JSON field that has the keys. It is empty if the columns themselves do.
+    pub path: Vec<String>,
 }
 
 impl Erasure {
@@ -226,13 +228,18 @@ impl Predicate {
         let fold = Arc::clone(&part.definition);
         let filter = fold.filter.clone()?;
         let columns = columns_read(&fold, &*filter);
-        (!columns.is_empty()).then_some(Condition { fold, filter, columns })
+        let (path, _) = filter.field_values().unwrap_or_default();
+        (!columns.is_empty()).then_some(Condition { fold, filter, columns, path })
     }
 }
 
 impl Condition {
-    /// Returns all values of its columns that satisfy the condition, if it names them.
+    /// Returns all values of its columns or its field that satisfy the condition, if it names them.
     pub(super) fn named_keys(&self, stream: &Stream) -> Result<Option<NamedKeys>, SqlError> {
+        if let Some((column, (_, texts))) = self.columns.first().zip(self.filter.field_values()) {
+            let texts: ArrayRef = Arc::new(StringArray::from(texts));
+            return Ok(Some(NamedKeys::from([(column.clone(), texts)])));
+        }
         let named = self.columns.iter().map(|name| self.filter.required_values(name));
         let Some(named) = named.collect::<Option<Vec<ArrayRef>>>() else { return Ok(None) };
         let count = named.iter().fold(1, |count: usize, values| count.saturating_mul(values.len()));

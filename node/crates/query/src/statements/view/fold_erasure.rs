@@ -101,7 +101,9 @@ impl<'a> Planner<'a> {
             Err(Failure::Unsearchable(place)) => {
                 let need = match self.keys {
                     Some(_) => "it does not store them in a recognizable form",
-                    None => "that needs a condition with = or IN",
+                    None => {
+                        "that needs a condition with = or IN, on columns or one JSON field (->>)"
+                    }
                 };
                 let obstacle = format!(
                     "may have deleted values in {place}, but cannot search for them: {need}"
@@ -258,11 +260,18 @@ impl<'a> Planner<'a> {
             }
             let named = self.keys.and_then(|keys| keys.get_key_value(field.name()));
             let Some((column, values)) = named else { return Holding::Unknown };
-            match expression.derivation(index) {
+            let path = self.condition.map_or(&[][..], |condition| &condition.path);
+            let derivation = match path {
+                [] => Some(expression.derivation(index)),
+                _ => expression.field_derivation(index, path),
+            };
+            let Some(derivation) = derivation else { return Holding::Unknown };
+            match derivation {
                 Derivation::Identity { spelling, is_total } => {
                     holding = Holding::Key(Spelled { column, values, spelling, is_total });
                 }
                 other if other.is_anonymous(is_measurement(data_type)) => {}
+                _ if !path.is_empty() => return Holding::Unknown,
                 _ => return self.embedding(expression).map_or(Holding::Unknown, Holding::Embedded),
             }
         }
@@ -362,7 +371,8 @@ impl<'a> Planner<'a> {
         let kept = fold.aggregates.iter().filter(|column| may_keep_names(column));
         let kept = Vec::from_iter(kept.flat_map(|column| &column.arguments));
         let values = kept.iter().flat_map(|it| columns_read(fold, &***it));
-        let values = list(values.filter(|column| !self.may_read(column)));
+        let has_path = self.condition.is_some_and(|condition| !condition.path.is_empty());
+        let values = list(values.filter(|column| has_path || !self.may_read(column)));
         let found = list(kept.iter().filter_map(|it| self.identified(&***it)));
         if !values.is_empty() {
             notice +=
@@ -407,7 +417,9 @@ pub(super) fn spelling_notice(name: &str) -> String {
 
 fn remedy(columns: &str) -> String {
     if columns.is_empty() {
-        return "if they identify a person, only such a rebuild erases them".to_owned();
+        return "if they identify a person, only such a rebuild erases them, unless they are a \
+                field of JSON that a DELETE can name"
+            .to_owned();
     }
     let columns = columns.replace(", ", " or ");
     format!(

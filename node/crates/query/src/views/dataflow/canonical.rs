@@ -22,4 +22,8 @@ impl Evaluate for Canonical {
     fn derivation(&self, column: usize) -> Derivation {
         self.0.derivation(column)
     }
+
+    fn field_derivation(&self, column: usize, path: &[String]) -> Option<Derivation> {
+        self.0.field_derivation(column, path)
+    }
 }

@@ -87,6 +87,18 @@ impl Evaluate for OverPartition {
         let chosen = self.arguments.first().filter(|first| self.chooses && first.reads(column));
         chosen.map_or(Derivation::Unknown, |first| first.derivation(column))
     }
+
+    fn field_derivation(&self, column: usize, path: &[String]) -> Option<Derivation> {
+        let mut found = Derivation::Part;
+        for (index, argument) in self.arguments.iter().enumerate() {
+            match argument.field_derivation(column, path)? {
+                Derivation::Part => {}
+                own if self.chooses && index == 0 => found = own,
+                _ => found = Derivation::Unknown,
+            }
+        }
+        Some(found)
+    }
 }
 
 impl dataflow::WindowFunction for OverPartition {

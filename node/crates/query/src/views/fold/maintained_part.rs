@@ -37,6 +37,7 @@ use super::flatten::flatten;
 use crate::views::components::components;
 use crate::views::derivation::{choices, derivation, is_injective, json_column};
 use crate::views::evaluate_error;
+use crate::views::json_fields::{field_values, over_field};
 use crate::views::placeholder::stream_of;
 use crate::views::validation;
 
@@ -111,6 +112,14 @@ impl Evaluate for Physical {
 
     fn derivation(&self, column: usize) -> Derivation {
         derivation(&self.0, column, |spelling| Arc::new(Physical(spelling)))
+    }
+
+    fn field_derivation(&self, column: usize, path: &[String]) -> Option<Derivation> {
+        Some(Physical(over_field(&self.0, column, path)?).derivation(0))
+    }
+
+    fn field_values(&self) -> Option<(Vec<String>, Vec<String>)> {
+        field_values(&self.0).filter(|_| collect_columns(&self.0).len() == 1)
     }
 
     fn is_injective(&self) -> bool {

@@ -1,0 +1,151 @@
+//! Finds the fields of JSON documents that an expression reads, so that one can be an erased key.
+//!
+//! A *path* has the names of nested members. It ends before an index or a step that is computed.
+
+use std::sync::Arc;
+
+use arrow::array::AsArray;
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
+use datafusion::common::ScalarValue;
+use datafusion::logical_expr::Operator;
+use datafusion::physical_expr::expressions::{
+    BinaryExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, Literal,
+};
+use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
+
+type Expr = Arc<dyn PhysicalExpr>;
+
+/// The functions that return the text at a path, as `->>` does.
+const TEXTS: &[&str] = &[
+    "json_as_text",
+    "json_extract_path_text",
+    "json_field_text",
+    "json_scalar_text",
+    "json_text_at_path",
+    "jsonb_extract_path_text",
+];
+
+/// The functions that return the JSON at a path, which may be empty. A cast to `JSONB` is none of
+/// them, because it keeps the last of two members with one name, and `->>` finds the first.
+const DOCUMENTS: &[&str] = &[
+    "json_at_path",
+    "json_extract_path",
+    "json_field",
+    "jsonb_extract_path",
+    "text_as_json",
+    "text_as_jsonb_column",
+];
+
+/// The start of the names of the functions that return a value of some other type at a path.
+const TYPED_PREFIX: &str = "json_get";
+
+/// An expression that reads nothing but the part of a document at a path.
+struct Access {
+    column: usize,
+    path: Vec<String>,
+    result: AccessResult,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AccessResult {
+    Document,
+    Text,
+    Other,
+}
+
+/// Returns an expression that reads the text at a path as its column 0, and anything else as
+/// column 1. Returns `None` if the expression may reveal that text in another way.
+pub(crate) fn over_field(expr: &Expr, column: usize, path: &[String]) -> Option<Expr> {
+    let other: Expr = Arc::new(Column::new("other", 1));
+    let function = expr.downcast_ref::<ScalarFunctionExpr>();
+    let is_test = function.is_some_and(|it| *it.return_type() == DataType::Boolean);
+    if is_test || expr.is::<IsNullExpr>() || expr.is::<IsNotNullExpr>() {
+        return Some(other);
+    }
+    if let Some(access) = access(expr) {
+        if access.column != column || access.path.iter().zip(path).any(|(own, key)| own != key) {
+            return Some(other);
+        }
+        if access.path != path || access.result != AccessResult::Text {
+            return None;
+        }
+        // The keys have the type `Utf8`, and a spelling may insist on that of the function.
+        let key: Expr = Arc::new(Column::new("key", 0));
+        match function.map(ScalarFunctionExpr::return_type) {
+            Some(DataType::Utf8) => return Some(key),
+            Some(own) => return Some(Arc::new(CastExpr::new(key, own.clone(), None))),
+            None => {}
+        }
+    }
+    let children = expr.children().into_iter().map(|child| over_field(child, column, path));
+    Arc::clone(expr).with_new_children(children.collect::<Option<_>>()?).ok()
+}
+
+/// See [`alluvium_views::fold::Evaluate::field_values`]. The condition must read only one column.
+pub(crate) fn field_values(condition: &Expr) -> Option<(Vec<String>, Vec<String>)> {
+    if let Some(list) = condition.downcast_ref::<InListExpr>().filter(|it| !it.negated()) {
+        return compared(list.expr(), list.list());
+    }
+    let binary = condition.downcast_ref::<BinaryExpr>()?;
+    let (left, right) = (binary.left(), binary.right());
+    match binary.op() {
+        Operator::Eq => {
+            compared(left, &[Arc::clone(right)]).or_else(|| compared(right, &[Arc::clone(left)]))
+        }
+        Operator::Or => {
+            let ((path, first), (other, second)) = (field_values(left)?, field_values(right)?);
+            (path == other).then(|| (path, [first, second].concat()))
+        }
+        _ => None,
+    }
+}
+
+/// Returns the path of a field and the texts of some constants, without nulls.
+fn compared(field: &Expr, constants: &[Expr]) -> Option<(Vec<String>, Vec<String>)> {
+    let field =
+        access(field).filter(|it| it.result == AccessResult::Text && !it.path.is_empty())?;
+    let mut texts = Vec::new();
+    for constant in constants {
+        texts.extend(constant.downcast_ref::<Literal>()?.value().try_as_str()?.map(String::from));
+    }
+    Some((field.path, texts))
+}
+
+fn access(expr: &Expr) -> Option<Access> {
+    if let Some(column) = expr.downcast_ref::<Column>() {
+        let result = AccessResult::Document;
+        return Some(Access { column: column.index(), path: Vec::new(), result });
+    }
+    if let Some(conversion) = expr.downcast_ref::<CastExpr>() {
+        return access(conversion.expr()).filter(|_| conversion.cast_type().is_string());
+    }
+    let function = expr.downcast_ref::<ScalarFunctionExpr>()?;
+    let result = match function.name() {
+        name if DOCUMENTS.contains(&name) => AccessResult::Document,
+        name if TEXTS.contains(&name) => AccessResult::Text,
+        name if name.starts_with(TYPED_PREFIX) => AccessResult::Other,
+        _ => return None,
+    };
+    let (document, steps) = function.args().split_first()?;
+    let mut access = access(document).filter(|it| it.result == AccessResult::Document)?;
+    for step in steps.iter().flat_map(names) {
+        // A name that looks like a number is also an index into an array.
+        let Some(name) = step.filter(|name| name.trim().parse::<i64>().is_err()) else {
+            return Some(Access { result: AccessResult::Other, ..access });
+        };
+        access.path.push(name);
+    }
+    Some(Access { result, ..access })
+}
+
+/// Returns the steps in an argument, with `None` for each that is no constant text.
+fn names(argument: &Expr) -> Vec<Option<String>> {
+    match argument.downcast_ref::<Literal>().map(Literal::value) {
+        Some(ScalarValue::List(list)) => match cast(&list.value(0), &DataType::Utf8) {
+            Ok(texts) => texts.as_string::<i32>().iter().map(|it| it.map(String::from)).collect(),
+            Err(_) => vec![None],
+        },
+        constant => vec![constant.and_then(|it| it.try_as_str()?.map(String::from))],
+    }
+}
