@@ -65,7 +65,12 @@ class Freeing(unittest.TestCase):
 
     def test_the_last_rows_of_each_key_have_level_state(self) -> None:
         places = "SELECT *, row_number() OVER (PARTITION BY k ORDER BY at DESC, n) AS place FROM a"
-        self.assert_level({"last_two": f"SELECT n FROM ({places}) x WHERE place <= 2"})
+        query = f"SELECT n FROM ({places}) x WHERE place <= 2"
+        node = self.assert_level({"last_two": query})
+        node.sql(f"CREATE MATERIALIZED VIEW without_horizon AS {query}")
+        self.assertCountEqual(node.sql("TABLE without_horizon"), node.sql(query))
+        sizes = [status(node, view, "state_bytes") for view in ("without_horizon", "last_two")]
+        self.assertLess(sizes[0], 1.3 * sizes[1])
 
     def test_window_functions_by_key_have_level_state(self) -> None:
         recent = "RANGE BETWEEN INTERVAL '5 seconds' PRECEDING AND CURRENT ROW"

@@ -139,8 +139,10 @@ impl Builder<'_> {
             (LogicalPlan::Window(_), Some(window)) => {
                 self.window(window, bound_of(&filter.predicate, window))
             }
-            // Views without a horizon keep the operators to which their stored state belongs.
-            (LogicalPlan::Projection(projection), Some(window)) if self.bounds.delays.is_some() => {
+            // Released views keep the operators to which their stored state belongs.
+            (LogicalPlan::Projection(projection), Some(window))
+                if self.is_new_view || self.bounds.delays.is_some() =>
+            {
                 let input = self.window(window, bound_of(&filter.predicate, window))?;
                 self.projection(projection, &input)
             }
