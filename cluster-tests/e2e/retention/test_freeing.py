@@ -48,7 +48,8 @@ class Freeing(unittest.TestCase):
         totals = f"SELECT a.k, count(*) AS events, sum(b.n) AS total FROM {join} GROUP BY a.k"
         node = self.assert_level({"totals": totals})
         create = f"CREATE MATERIALIZED VIEW again WITH (final_after = '1 second') AS {totals}"
-        self.assertEqual(node.noticed(create)[1], "")
+        # The only notice is that either stream can stop the watermark.
+        self.assertRegex(node.noticed(create)[1], "^one silent or empty partition .* idle_after$")
 
     def test_ever_new_ids_are_deduplicated_in_level_state(self) -> None:
         previous = "SELECT *, lag(at) OVER (PARTITION BY id ORDER BY at, n) AS previous FROM a"

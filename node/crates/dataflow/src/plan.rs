@@ -183,10 +183,14 @@ impl DataflowPlan {
     /// partitions can stop.
     pub fn silence_notice(&self, view: &str) -> Option<String> {
         let partitions = self.graph.nodes.iter().map(|node| match &node.operator {
-            Operator::Gate(gate) if gate.view_created_at.is_none() => gate.partitions,
-            _ => 0,
+            // Of the gates of one stream, only one counts its expired events.
+            Operator::Gate(gate) if gate.view_created_at.is_none() => {
+                (gate.partitions, gate.counts)
+            }
+            _ => (0, false),
         });
-        (1 < partitions.max()?).then(|| {
+        let stream_count = partitions.clone().filter(|(_, counts)| *counts).count();
+        (1 < stream_count || 1 < partitions.max()?.0).then(|| {
             format!(
                 "one silent or empty partition stops the watermark of view \"{view}\", and \
                  held_by in system.views names it: for live events, set idle_after"

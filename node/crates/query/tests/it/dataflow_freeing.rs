@@ -160,7 +160,8 @@ fn faulty_window(operator: &Operator, output: &mut Changes) {
 /// Returns the notices and the explanation of a view with `final_after`.
 async fn explained(query: &str) -> (String, String) {
     let world = streams(1).await;
-    let create = format!("CREATE MATERIALIZED VIEW v WITH (final_after = '1 second') AS {query}");
+    let options = "final_after = '1 second', idle_after = 'forever'";
+    let create = format!("CREATE MATERIALIZED VIEW v WITH ({options}) AS {query}");
     let notices = world.run(&create).await.unwrap().notices.concat();
     (notices, world.rows("EXPLAIN VIEW v").await)
 }
