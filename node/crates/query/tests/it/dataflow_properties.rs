@@ -12,15 +12,14 @@ mod layers;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use alluvium_dataflow::copies::{Dataflows, StateStores};
+use alluvium_dataflow::copies::Dataflows;
 use alluvium_query::ErrorKind;
-use alluvium_store::{Store, StoreOptions};
 use alluvium_views::dataflow::{Changes, Mutant, Operator, Progress};
 use futures::FutureExt;
 
 use crate::dataflow_time::ManualClock;
 use crate::dataflow_types::{CARRYING, COMPARING, ColumnType, OTHER_TYPES, TEXT};
-use crate::disk_stores::DiskStores;
+use crate::disk_stores::{Disk, SMALL_MEMORY};
 use crate::view_properties::Rng;
 use crate::world::World;
 
@@ -28,8 +27,6 @@ const CASES: u64 = 240;
 const DISK_CASES: u64 = 72;
 /// Of this many cases on disk, one has each of [`OTHER_TYPES`], and the rest have text.
 const TYPE_CYCLE: u64 = 24;
-/// Gives a step about 12 kB.
-const SMALL_MEMORY: usize = 40_000;
 /// The number of cases within which a mutant must be caught.
 const MUTANT_CASES: u64 = 1_000;
 /// The number of tests that divide the cases among them.
@@ -96,7 +93,7 @@ struct Case<'a> {
     /// A fault that the view under test has until its first crash.
     mutant: Option<Mutant>,
     /// The database of the state, unless that is in memory.
-    disk: Option<Arc<Store>>,
+    disk: Option<Arc<Disk>>,
     /// The type of the column `t`.
     column: ColumnType,
 }
@@ -108,7 +105,7 @@ impl<'a> Case<'a> {
         Case { world, rng, log, views: 0, clock: Arc::default(), mutant, disk: None, column: TEXT }
     }
 
-    fn on_disk(world: &'a World, seed: u64, disk: &Arc<Store>) -> Case<'a> {
+    fn on_disk(world: &'a World, seed: u64, disk: &Arc<Disk>) -> Case<'a> {
         let column = OTHER_TYPES.get((seed % TYPE_CYCLE) as usize).copied().unwrap_or(TEXT);
         Case { disk: Some(Arc::clone(disk)), column, ..Case::new(world, seed, None) }
     }
@@ -236,11 +233,11 @@ impl<'a> Case<'a> {
 
     fn dataflows(&self, memory_bytes: usize) -> Dataflows {
         let in_memory = self.world.host.stores();
-        let stores: Arc<dyn StateStores> = match &self.disk {
-            Some(disk) => Arc::new(DiskStores::new(Arc::clone(disk), in_memory)),
-            None => in_memory,
+        let dataflows = match &self.disk {
+            Some(disk) => disk.dataflows(in_memory, memory_bytes),
+            None => Dataflows::new(in_memory, memory_bytes),
         };
-        Dataflows::new(stores, memory_bytes).with_clock(self.clock.clone())
+        dataflows.with_clock(self.clock.clone())
     }
 
     /// Advances the view with a small budget, or with a clock that is then set back.
@@ -384,7 +381,7 @@ async fn check_shard(shard: u64) {
     check_seeds(seeds(CASES).filter(|seed| seed % SHARDS == shard).collect(), None).await;
 }
 
-async fn check_seeds(seeds: Vec<u64>, disk: Option<Arc<Store>>) {
+async fn check_seeds(seeds: Vec<u64>, disk: Option<Arc<Disk>>) {
     let (world, mut counts) = (World::new(), [0, 0]);
     for seed in seeds {
         let mut case = match &disk {
@@ -426,9 +423,7 @@ async fn dataflows_equal_their_queries_3() {
 
 #[tokio::test]
 async fn dataflows_equal_their_queries_on_rocksdb() {
-    let dir = tempfile::TempDir::new().unwrap();
-    let store = Store::open(dir.path(), StoreOptions::new(Arc::new(ManualClock::default())));
-    check_seeds(seeds(DISK_CASES).collect(), Some(Arc::new(store.unwrap()))).await;
+    check_seeds(seeds(DISK_CASES).collect(), Some(Arc::new(Disk::open()))).await;
 }
 
 /// Makes an operator lose the last change of a step that has several.

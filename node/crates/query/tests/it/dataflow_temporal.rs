@@ -13,6 +13,7 @@ use alluvium_query::host::{CatalogHost, Freshness, StreamHost, ViewHost};
 use alluvium_views::dataflow::Mutant;
 use futures::FutureExt;
 
+use crate::disk_stores::{Disk, SMALL_MEMORY};
 use crate::tables::compact;
 use crate::view_properties::Rng;
 use crate::world::World;
@@ -46,6 +47,8 @@ const ABOVE: [&str; 2] = [
 
 struct Case {
     world: World,
+    /// Every third case runs on RocksDB, where its largest steps have a small budget.
+    disk: Option<Disk>,
     rng: Rng,
     mutant: Option<Mutant>,
     order_count: u64,
@@ -103,6 +106,9 @@ impl Case {
         let step_events = [1, 2, 5, 100][self.rng.below(4) as usize];
         let slice_bytes = [1, 600, usize::MAX][self.rng.below(3) as usize];
         self.world.host.restart_dataflows_with(|dataflows| {
+            let memory = if step_events == 100 { SMALL_MEMORY } else { 1 << 30 };
+            let on_disk = |disk: &Disk| disk.dataflows(self.world.host.stores(), memory);
+            let dataflows = self.disk.as_ref().map_or(dataflows, on_disk);
             let dataflows = dataflows.with_step_events(step_events).with_slice_bytes(slice_bytes);
             self.mutant.into_iter().fold(dataflows, |all, mutant| all.with_mutant(mutant))
         });
@@ -169,6 +175,7 @@ impl Case {
 async fn check(seed: u64, mutant: Option<Mutant>) {
     let mut case = Case {
         world: World::new(),
+        disk: seed.is_multiple_of(3).then(Disk::open),
         rng: Rng::new(seed),
         mutant,
         order_count: 0,

@@ -14,6 +14,7 @@ use alluvium_query::host::CatalogHost;
 use alluvium_views::dataflow::{Mutant, Operator};
 use futures::FutureExt;
 
+use crate::disk_stores::{Disk, SMALL_MEMORY};
 use crate::view_properties::Rng;
 use crate::world::World;
 
@@ -162,7 +163,8 @@ async fn append(world: &World, rng: &mut Rng, round: u64, events: u64) {
 /// Puts a mutant into the dataflows of a host, or leaves them as they are.
 type Fault = fn(Dataflows) -> Dataflows;
 
-/// The lowest bit of the seed sets `idle_after`, and the next one `EMIT FINAL`.
+/// The lowest bit of the seed sets `idle_after`, and the next one `EMIT FINAL`. Every third seed
+/// runs on RocksDB, with a small budget in every other round.
 pub(crate) async fn check(shape: Shape, seed: u64) {
     check_with(shape, seed, identity).await;
 }
@@ -172,6 +174,7 @@ async fn check_with(shape: Shape, seed: u64, fault: Fault) {
     let mut rng = Rng::new(seed);
     let has_idle_after = seed & 1 == 1;
     let is_final = seed & 2 == 2;
+    let disk = seed.is_multiple_of(3).then(Disk::open);
     let world = streams(2).await;
     let create = format!(
         "CREATE MATERIALIZED VIEW v WITH (lateness = '1 second', final_after = '2 seconds'{}) \
@@ -194,6 +197,8 @@ async fn check_with(shape: Shape, seed: u64, fault: Fault) {
         let events = 1 + rng.below(12);
         let slice_bytes = [1, 600, usize::MAX][rng.below(3) as usize];
         world.host.restart_dataflows_with(|all| {
+            let memory = if round % 2 == 0 { SMALL_MEMORY } else { 1 << 30 };
+            let all = disk.as_ref().map_or(all, |disk| disk.dataflows(world.host.stores(), memory));
             let all = fault(all).with_step_events(events).with_slice_bytes(slice_bytes);
             shape.mutant.into_iter().fold(all, |all, mutant| all.with_mutant(mutant))
         });

@@ -7,16 +7,42 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
-use alluvium_dataflow::copies::{StateStore, StateStores};
+use alluvium_dataflow::copies::{Dataflows, StateStore, StateStores};
 use alluvium_query::testing::{MemStore, MemStores};
 use alluvium_service::view::dataflow_store::DataflowStores;
-use alluvium_store::Store;
+use alluvium_store::{Store, StoreOptions};
 use alluvium_views::dataflow::{Scan, StorageError, Stored, Visit, Writes};
 use parking_lot::Mutex;
+use tempfile::TempDir;
+
+use crate::dataflow_time::ManualClock;
+
+/// A budget that the steps of a few rows exceed.
+pub const SMALL_MEMORY: usize = 40_000;
+
+/// A database in a temporary directory. It must outlive its dataflows.
+pub struct Disk {
+    store: Arc<Store>,
+    _dir: TempDir,
+}
+
+impl Disk {
+    pub fn open() -> Disk {
+        let dir = TempDir::new().unwrap();
+        let options = StoreOptions::new(Arc::new(ManualClock::default()));
+        Disk { store: Arc::new(Store::open(dir.path(), options).unwrap()), _dir: dir }
+    }
+
+    /// Returns the dataflows of a node that has just started on this database.
+    pub fn dataflows(&self, mirrors: Arc<MemStores>, memory_bytes: usize) -> Dataflows {
+        let disk = DataflowStores(Arc::clone(&self.store));
+        Dataflows::new(Arc::new(DiskStores { disk, mirrors, open: Mutex::default() }), memory_bytes)
+    }
+}
 
 /// The stores between two restarts.
 #[derive(Debug)]
-pub struct DiskStores {
+struct DiskStores {
     disk: DataflowStores,
     mirrors: Arc<MemStores>,
     open: Mutex<BTreeMap<(ViewId, u32, bool), Arc<DiskStore>>>,
@@ -26,12 +52,6 @@ pub struct DiskStores {
 struct DiskStore {
     disk: Arc<dyn StateStore>,
     mirror: Arc<MemStore>,
-}
-
-impl DiskStores {
-    pub fn new(store: Arc<Store>, mirrors: Arc<MemStores>) -> DiskStores {
-        DiskStores { disk: DataflowStores(store), mirrors, open: Mutex::default() }
-    }
 }
 
 impl StateStores for DiskStores {
