@@ -73,3 +73,22 @@ pub const BATCH_PARTS_HEADER: &str = "alluvium-batch-parts";
 
 /// The compiled descriptors of every service, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/alluvium.bin"));
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use crate::peer::v1::{Addressed, AwaitChangeRequest, AwaitChangeResponse, OwnedOffsets};
+
+    #[test]
+    fn a_held_request_has_the_bytes_of_cluster_version_11() {
+        let request = AwaitChangeRequest {
+            to: Some(Addressed { cluster_id: "c".into(), from: 1, to: 2 }),
+            group: 7,
+            owned: Some(OwnedOffsets { start: 3, end: 9 }),
+        };
+        let bytes = b"\x0a\x07\x0a\x01c\x10\x01\x18\x02\x10\x07\x1a\x04\x08\x03\x10\x09";
+        assert_eq!(request.encode_to_vec(), bytes);
+        assert_eq!(AwaitChangeResponse { has_changed: true }.encode_to_vec(), b"\x08\x01");
+    }
+}
