@@ -118,3 +118,14 @@ class CollectingFolds(FoldCase):
         self.assertTrue(node.sql(f"SELECT {calls} FROM orders") == [expected])
         self.assertTrue(node.sql("TABLE total") == [(count + 5, *expected)])
         self.assert_audits([node], "total")
+
+    def test_a_query_sorts_the_values_of_many_small_groups(self) -> None:
+        [node] = self.start(1)
+        count = 20_000
+        rows = f"SELECT 'c' || value, value % {count}, -value, now() FROM range({2 * count})"
+        node.sql(f"INSERT INTO orders {rows}")
+        found = node.sql("""SELECT json_agg(customer ORDER BY cents),
+            string_agg(customer, ',' ORDER BY ARRAY[cents]), count(DISTINCT customer, cents)
+            FROM orders WHERE cents <= 0 GROUP BY item ORDER BY item""")
+        names = [[f"c{item + count}", f"c{item}"] for item in range(count)]
+        self.assertTrue(found == [(pair, ",".join(pair), 2) for pair in names])

@@ -3,8 +3,7 @@
 //! - The planner may reverse the order of a call to share a sort with another. With `DISTINCT`,
 //!   `array_agg` and `string_agg` do not turn their result back.
 //! - `percentile_cont` rounds the weight of its interpolation to six digits.
-//! - Without `DISTINCT`, the two lists take over 150 bytes for a value. After a merge, each nested
-//!   value also counts the buffers that it shares with all the others.
+//! - Without `DISTINCT`, each nested value that they have merged counts as large as all together.
 
 use std::sync::Arc;
 

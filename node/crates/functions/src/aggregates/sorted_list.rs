@@ -1,4 +1,4 @@
-//! The accumulator of `array_agg` and `string_agg` with an `ORDER BY` and without `DISTINCT`.
+//! The accumulator of `array_agg` and `string_agg` that sorts rows or arrays, or by them.
 //!
 //! It keeps the values and their sort keys in Arrow's row format. Its state is a list of each, as
 //! DataFusion's is.
@@ -26,13 +26,18 @@ pub(super) struct SortedList {
 }
 
 impl SortedList {
-    /// Returns `None` if the row format lacks one of the types. A delimiter must be a constant.
+    /// Returns `None` if no type is nested, or the row format lacks one. A delimiter must be a
+    /// constant.
     pub fn new(args: &AccumulatorArgs<'_>) -> Result<Option<SortedList>> {
         let value = Field::new_list_field(args.expr_fields[0].data_type().clone(), true);
         let mut keys = Vec::new();
         for key in args.order_bys {
             let field = Field::new(key.expr.to_string(), key.expr.data_type(args.schema)?, true);
             keys.push((field, key.options));
+        }
+        let is_nested = |field: &Field| field.data_type().is_nested();
+        if !is_nested(&value) && !keys.iter().any(|(key, _)| is_nested(key)) {
+            return Ok(None);
         }
         let mut delimiter = None;
         if let Some(constant) = args.exprs.get(1) {
@@ -147,7 +152,12 @@ impl Encoded {
     /// The row format insists on its exact types, but returns a dictionary as plain values.
     fn with_declared_types(&self, columns: &[ArrayRef]) -> Result<Vec<ArrayRef>> {
         let columns = columns.iter().zip(&self.fields);
-        columns.map(|(column, field)| Ok(cast(column, field.data_type())?)).collect()
+        let typed = columns.map(|(column, field)| match field.data_type() {
+            // Even this cast would copy the list of buffers, which a merge has for all groups.
+            declared if declared == column.data_type() => Ok(Arc::clone(column)),
+            declared => Ok(cast(column, declared)?),
+        });
+        typed.collect()
     }
 
     fn heap_bytes(&self) -> usize {

@@ -15,7 +15,7 @@ use datafusion::error::Result;
 use datafusion::functions::core::expr_fn::r#struct;
 use datafusion::functions_aggregate::count::count_udaf;
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, lit, when};
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, cast, lit, when};
 use datafusion::optimizer::optimizer::ApplyOrder;
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 
@@ -69,6 +69,8 @@ fn by_bytes(expr: &Expr, input: &DFSchema) -> Result<Option<Expr>> {
 
     let counts = arguments.iter().fold(lit(true), |all, it| all.and(it.clone().is_not_null()));
     let bytes = key().call(vec![r#struct(arguments.clone())]);
+    // With sets of `Binary` values, many small groups exceed the memory of a statement.
+    let bytes = cast(bytes, DataType::BinaryView);
     let mut call = call.clone();
     call.params.args = vec![when(counts, bytes).end()?];
     Ok(Some(Expr::AggregateFunction(call)))
