@@ -23,6 +23,8 @@ AGGREGATES = {
 OTHERS = {
     "documents": f"SELECT doc FROM $ WHERE {ITEM} > 0",
     "labelled": f"SELECT doc, coalesce({WHO}, 'guest') AS who FROM $",
+    "united": f"SELECT {WHO} AS who, 'all' AS text FROM $"
+    f" UNION ALL SELECT {WHO}, (doc->'item')::TEXT FROM $",
     "joined": f"SELECT {WHO} AS who, shelf FROM $ JOIN items ON item = {ITEM}",
     "enriched": f"SELECT doc, shelf FROM $ JOIN items ON item = {ITEM}",
     "latest": f"SELECT DISTINCT ON ({WHO}) doc FROM $ ORDER BY {WHO}, n DESC",

@@ -1,5 +1,7 @@
 //! Plans the operators, comparisons and casts of JSON values.
 
+use std::sync::Arc;
+
 use alluvium_formats::columns::{JSONB_COLUMN, JSONB_KEY, TYPE_JSON, TYPE_KEY};
 use alluvium_functions::scalar::definition::Definition;
 use alluvium_functions::scalar::parameters::element_of;
@@ -10,7 +12,7 @@ use alluvium_sql::error::{SqlError, SqlState};
 use alluvium_sql::tree::Tree;
 use arrow::datatypes::{DataType, Field, FieldRef};
 use datafusion::common::{DFSchema, ExprSchema, Result, ScalarValue};
-use datafusion::logical_expr::{Cast, Expr, ExprSchemable, Union, lit};
+use datafusion::logical_expr::{Cast, Expr, ExprSchemable, LogicalPlan, Union, lit};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
 use datafusion_functions_json::udfs::json_as_text_udf;
 
@@ -105,11 +107,15 @@ pub(super) fn keep_jsonb_in_union(union: &mut Union) -> Result<()> {
     let mut fields: Vec<(_, FieldRef)> = Vec::new();
     for (index, (table, field)) in union.schema.iter().enumerate() {
         let mut field = Field::clone(field);
+        let is_plain = |input: &Arc<LogicalPlan>| !build::is_marked(input.schema().field(index));
         let mut inputs = union.inputs.iter().map(|input| input.schema());
         if inputs
             .all(|input| is_from_jsonb_column(&Expr::from(input.qualified_field(index)), input))
         {
             field.set_metadata(union.inputs[0].schema().field(index).metadata().clone());
+        } else if build::is_marked(&field) && union.inputs.iter().all(is_plain) {
+            // The mark has come through a cast to text.
+            field.metadata_mut().retain(|key, _| key != TYPE_KEY && key != JSONB_KEY);
         }
         fields.push((table.cloned(), field.into()));
     }
