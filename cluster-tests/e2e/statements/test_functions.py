@@ -1,5 +1,7 @@
 """SQL functions in queries, views and policies."""
 
+from uuid import UUID
+
 from federation.servers import Node, Postgres
 from row_security.case import PASSWORD, Case
 
@@ -110,3 +112,21 @@ class Functions(Case):
         restored.run("backup", "restore", saved, "--data-dir=data", online=False)
         with restored:
             self.assertEqual(restored.sql("SELECT s.next(1), doc::text FROM t"), [(2, "[1, 2]")])
+
+    def test_the_aggregates_of_a_fold_keep_the_types_of_their_values(self):
+        node = self.enterContext(Node())
+        node.sql("CREATE STREAM s (n int, b jsonb, j json, u uuid)")
+        node.sql(
+            """CREATE MATERIALIZED VIEW fold AS SELECT n, last_value(b ORDER BY n) AS b,
+            first_value(j ORDER BY n) AS j, last_value(u ORDER BY n) AS u,
+            last_value(b::text ORDER BY n DESC) AS t FROM s GROUP BY n"""
+        )
+        node.sql("CREATE VIEW plain AS SELECT * FROM fold")
+        node.sql("CREATE MATERIALIZED VIEW layered WITH (dataflow = true) AS SELECT * FROM fold")
+        node.sql(f"INSERT INTO s VALUES (1, '[1]', '[2]', '{UUID(int=3)}')")
+        for source in ("fold", "fold WHERE n = 1", "plain", "layered"):
+            with self.subTest(source):
+                rows = node.sql(f"SELECT b, j, u, t FROM {source}")
+                self.assertEqual(rows, [([1], [2], UUID(int=3), "[1]")])
+        types = node.sql("SELECT pg_typeof(b) AS b, pg_typeof(j) AS j FROM fold")
+        self.assertEqual(types, [("jsonb", "json")])

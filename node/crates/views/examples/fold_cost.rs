@@ -118,6 +118,7 @@ fn definition(text: bool) -> Arc<Definition> {
         AggregateColumn {
             name: format!("{aggregate:?}"),
             nullable: !is_count,
+            metadata: HashMap::new(),
             call: AggregateCall {
                 aggregate,
                 distinct: false,

@@ -130,6 +130,8 @@ pub struct AggregateColumn {
     pub call: AggregateCall,
     /// True if the result can be null.
     pub nullable: bool,
+    /// The metadata of the column's field, which tells JSON from other text.
+    pub metadata: HashMap<String, String>,
     /// One expression per argument of the call.
     pub arguments: Vec<Arc<dyn Evaluate>>,
     /// The `FILTER` clause. The aggregate skips events for which it is not true.
@@ -214,6 +216,7 @@ impl Definition {
         });
         let aggregates = self.aggregates.iter().map(|column| {
             Field::new(&column.name, column.call.output_type.clone(), column.nullable)
+                .with_metadata(column.metadata.clone())
         });
         Arc::new(Schema::new(groups.chain(aggregates).collect::<Vec<_>>()))
     }

@@ -1,6 +1,6 @@
 //! Builds the fold definition for the maintained part of a view.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use alluvium_core::stream::Stream;
@@ -18,7 +18,7 @@ use alluvium_views::fold::{
     WindowKind,
 };
 use arrow::array::{ArrayRef, RecordBatch, new_empty_array};
-use arrow::datatypes::{DataType, Schema, SchemaRef};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::common::{Column, DFSchema, DFSchemaRef, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
@@ -232,6 +232,7 @@ pub(crate) fn build(
             name: names[index].clone(),
             call: call.call,
             nullable: shape.schema.field(index).is_nullable(),
+            metadata: aggregate_metadata(shape.schema.field(index)),
             arguments: arguments.collect::<Result<_, _>>()?,
             filter: filter.and_then(|_| take(1).pop()).map(&physical).transpose()?,
             collector: call.collector,
@@ -265,6 +266,12 @@ pub(crate) fn build(
         schema: shape.schema,
         texts,
     })
+}
+
+/// Returns the metadata of an aggregate's column. A UUID gets its mark from a conversion in
+/// [`crate::views::placeholder`] instead, which is in the fingerprints of dataflows over the fold.
+fn aggregate_metadata(field: &Field) -> HashMap<String, String> {
+    if uuid::is_marked(field) { HashMap::new() } else { field.metadata().clone() }
 }
 
 fn texts(groups: &[Expr], filters: &[Expr], calls: &[(Call, Option<Expr>, String)]) -> Texts {

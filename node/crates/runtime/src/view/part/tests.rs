@@ -71,6 +71,7 @@ fn definition() -> Arc<Definition> {
             name: "n".into(),
             call,
             nullable: false,
+            metadata: HashMap::new(),
             arguments: Vec::new(),
             filter: None,
             collector: None,

@@ -125,6 +125,7 @@ fn definition() -> Definition {
             output_type: DataType::Int64,
         },
         nullable: true,
+        metadata: HashMap::new(),
         arguments: arguments
             .into_iter()
             .map(|at| Arc::new(ColumnAt(at)) as Arc<dyn Evaluate>)

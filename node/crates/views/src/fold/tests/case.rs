@@ -154,6 +154,7 @@ impl Shape {
                 output_type: DataType::Utf8,
             },
             nullable: false,
+            metadata: HashMap::new(),
             arguments: vec![Arc::clone(&value)],
             filter,
             collector: None,

@@ -1,7 +1,7 @@
 //! Tests of groups whose distinct or collected values are stored apart from them.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, Int64Array};
@@ -35,6 +35,7 @@ fn definition(shape: &Shape) -> Arc<Definition> {
             output_type: DataType::Int64,
         },
         nullable: true,
+        metadata: HashMap::new(),
         arguments: vec![Arc::new(Expression::Column(place))],
         filter: None,
         collector: None,

@@ -119,6 +119,7 @@ fn definition(random: &mut Random, rows: &RecordBatch) -> Arc<Definition> {
             output_type: DataType::Int64,
         },
         nullable: false,
+        metadata: HashMap::new(),
         arguments: vec![Arc::new(Column { place, window: None })],
         filter: None,
         collector: None,
