@@ -2,9 +2,10 @@
 
 from functools import partial
 
-from federation.servers import until
+from federation.servers import Node, until
 from transactions.cluster import killed
 
+from .case import FLAGS
 from .folds import ANN, FoldCase
 from .test_erasure import ERASE, state_files_with
 
@@ -97,3 +98,35 @@ class ErasedValues(FoldCase):
         _, notices = node.noticed(f"{ERASE} AND item = 1")
         self.assertIn('"items" does not read customer, so it keeps its values of item', notices)
         self.assert_view(node, "items", (1, 2), (9, 3))
+
+
+class Documents(FoldCase):
+    ERASE = f"DELETE FROM orders WHERE doc->>'name' = '{ANN}'"
+
+    def start_with(self, rest: str) -> Node:
+        """Starts a node with the view `shown`, whose only event has expired."""
+        node = self.enterContext(Node(*FLAGS))
+        node.sql("CREATE STREAM idle (n INT)")
+        node.sql(
+            "CREATE STREAM orders (n INT, doc JSONB, at TIMESTAMPTZ NOT NULL)"
+            " WITH (partitions = 1, event_time = 'at', retention = '1 second')"
+        )
+        node.sql(f"CREATE MATERIALIZED VIEW shown {rest}")
+        node.sql(f"INSERT INTO orders VALUES (1, jsonb_build_object('name', '{ANN}'), now())")
+        until(partial(self.has_expired, node))
+        return node
+
+    def test_messages_call_a_grouped_document_a_key(self) -> None:
+        node = self.start_with("AS SELECT doc, count(*) FROM orders GROUP BY doc")
+        self.assertIn("may have deleted values in its keys,", node.error(self.ERASE))
+        _, notices = node.noticed("DELETE FROM orders WHERE n = 1")
+        self.assertIn("Its keys (doc) stay", notices)
+        self.assertNotIn("its aggregates", notices)
+
+    def test_notices_agree_on_what_stays_of_a_lag(self) -> None:
+        query = "SELECT at, lag(doc) OVER (ORDER BY at) AS before FROM orders"
+        node = self.start_with(f"WITH (final_after = '1 second') AS {query}")
+        _, notices = node.noticed(self.ERASE)
+        self.assertNotIn("the rows of all events", notices)
+        self.assertIn("only where it stores them with the erased key", notices)
+        self.assertIn("(any fields of doc that it stores without the key, at) stays", notices)

@@ -58,7 +58,7 @@ struct Effect {
     kept: BTreeSet<String>,
     /// The other streams whose sources are among those, because of a union.
     united: BTreeSet<String>,
-    /// If some may go on counting the deleted events, the columns that those read.
+    /// If some may go on counting the deleted events, the columns and fields that those read.
     counted: Option<BTreeSet<String>>,
 }
 
@@ -258,7 +258,13 @@ fn effect_on(
             let has_path = !effect.path.is_empty();
             let fields = schema.fields().iter().enumerate();
             let others = fields.filter(|it| has_path || !read.contains(&it.0));
-            let names = others.map(|(_, field)| field.name().clone());
+            let names = others.map(|(index, field)| {
+                if read.contains(&index) {
+                    format!("any fields of {} that it stores without the key", field.name())
+                } else {
+                    field.name().clone()
+                }
+            });
             effect.counted.get_or_insert_default().extend(names.filter(|it| !it.starts_with('_')));
         }
     }
@@ -401,6 +407,11 @@ impl Effect {
         let mut notices = Vec::new();
         for effect in &self.plan.effects {
             notices.push(match effect {
+                ErasureEffect::Rows if self.plan.remainder != Remainder::Nothing => format!(
+                    "view \"{name}\" loses the rows of the events that satisfy the condition only \
+                     where it stores them with the erased key, also if retention has deleted the \
+                     events; the others keep their history"
+                ),
                 ErasureEffect::Rows => format!(
                     "view \"{name}\" loses the rows of all events that satisfy the condition, also \
                      of those that retention has deleted; the others keep their history"

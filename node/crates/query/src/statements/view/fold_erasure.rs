@@ -201,7 +201,8 @@ impl<'a> Planner<'a> {
         for aggregate in BTreeSet::from_iter(aggregates) {
             let column = &self.fold.aggregates[aggregate];
             effect.rereads |= !column.call.keeps_values();
-            let mut notice = format!("view \"{name}\" loses the erased values in {}", column.name);
+            let place = if shows_key(column) { "its keys" } else { column.name.as_str() };
+            let mut notice = format!("view \"{name}\" loses the erased values in {place}");
             if is_decided_by_one_row(&column.call) {
                 notice += "; the best retained event, if there is one, takes the place of each";
             }
@@ -309,6 +310,7 @@ impl<'a> Planner<'a> {
                     Holding::Embedded(embedding) if lists_values && !missing.is_empty() => {
                         found.embedded.insert((aggregate, argument), embedding);
                     }
+                    _ if shows_key(column) => return Err(Failure::Unsearchable("its keys".into())),
                     _ => {
                         return Err(Failure::Unsearchable(format!("the state of {}", column.name)));
                     }
@@ -368,7 +370,7 @@ impl<'a> Planner<'a> {
             notice += &format!(". Its keys ({keys}) stay; {}", remedy(&found));
         }
 
-        let kept = fold.aggregates.iter().filter(|column| may_keep_names(column));
+        let kept = fold.aggregates.iter().filter(|it| may_keep_names(it) && !shows_key(it));
         let kept = Vec::from_iter(kept.flat_map(|column| &column.arguments));
         let values = kept.iter().flat_map(|it| columns_read(fold, &***it));
         let has_path = self.condition.is_some_and(|condition| !condition.path.is_empty());
@@ -429,6 +431,11 @@ fn remedy(columns: &str) -> String {
 
 fn list(columns: impl Iterator<Item = String>) -> String {
     Vec::from_iter(BTreeSet::from_iter(columns)).join(", ")
+}
+
+/// Returns true for the aggregate that the dialect adds to show a `JSONB` grouping key.
+fn shows_key(column: &AggregateColumn) -> bool {
+    column.name.starts_with("member#")
 }
 
 /// Returns true if the state of an aggregate has some of its arguments as they are.
