@@ -1,6 +1,8 @@
-"""The memory budget holds for large rows."""
+"""The memory budget holds for large rows, and they do not slow down other tables."""
 
+import signal
 import unittest
+from pathlib import Path
 
 from federation.servers import Node
 
@@ -9,6 +11,10 @@ from .test_large_windows import memory_kb
 WORDS = """CREATE MATERIALIZED VIEW words AS
     SELECT id, body, unnest(string_to_array(body, ' ')) AS word FROM mail"""
 BUDGET_MB = 256
+
+
+def bytes_read(node: Node) -> int:
+    return int(Path(f"/proc/{node.process.pid}/io").read_text().split()[1])
 
 
 class LargeRows(unittest.TestCase):
@@ -32,3 +38,18 @@ class LargeRows(unittest.TestCase):
         node.sql("CREATE MATERIALIZED VIEW v AS SELECT id, length(body) AS n FROM mail")
         self.assertEqual(node.sql("SELECT count(*) FROM v WHERE n = 3008000"), [(70,)])
         self.assertLess(memory_kb(node, "VmHWM") - memory_kb(node, "RssFile"), 512 * 1024)
+
+    def test_lookups_in_a_neighbouring_table_do_not_each_read_a_large_row(self) -> None:
+        node = self.enterContext(Node(f"--memory-bytes={BUDGET_MB}MB"))
+        for table in ("items", "docs"):
+            node.sql(f"CREATE TABLE {table} (id INT PRIMARY KEY, body TEXT) WITH (partitions = 1)")
+        body = "string_agg(md5(i::TEXT), '') FROM generate_series(1, 94000) g (i)"
+        node.sql(f"INSERT INTO docs SELECT 1, {body}")
+        [(row_bytes,)] = node.sql("SELECT length(body) FROM docs")
+        # The restart moves the row from the memtable into a file.
+        node.kill(signal.SIGTERM)
+        node.start()
+
+        before = bytes_read(node)
+        node.sql("INSERT INTO items SELECT i, '' FROM generate_series(1, 1000) g (i)")
+        self.assertLess(bytes_read(node) - before, 20 * row_bytes)

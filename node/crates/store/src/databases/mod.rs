@@ -6,6 +6,7 @@
 //! Any corruption that RocksDB reports is recorded as [`crate::Corruption`], whichever caller meets
 //! it.
 
+mod block_cache;
 mod erase;
 pub(crate) mod log_tail;
 pub(crate) mod salvage;
@@ -135,7 +136,7 @@ impl Databases {
         let fits = usize::try_from(reserve_bytes / 2).unwrap_or(usize::MAX);
         let log_memtable_bytes = options.log_memtable_bytes.min(fits.max(LOG_MEMTABLE_BYTES_MIN));
         let options = &StoreOptions { log_memtable_bytes, ..options.clone() };
-        let cache = Cache::new_lru_cache(options.cache_bytes);
+        let cache = block_cache::new(options.cache_bytes);
         // Allow three log memtables: one active, and two being flushed to a slow disk. Above this
         // budget RocksDB flushes early instead of growing.
         let memtable_bytes = 3 * options.log_memtable_bytes + 2 * options.state_memtable_bytes;
