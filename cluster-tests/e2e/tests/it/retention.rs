@@ -87,6 +87,11 @@ async fn a_key_within_json_is_erased() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_customer_of_one_tenant_is_erased() -> Result<()> {
+    run(&["unittest", "retention.test_erased_tenants"]).await
+}
+
+#[tokio::test]
 async fn a_fold_gains_the_aggregates_of_dataflows() -> Result<()> {
     run(&["unittest", "retention.test_collecting_folds"]).await
 }

@@ -342,7 +342,7 @@ fn dataflow_erasure() -> MetaCommand {
         cut,
         sources: [(0, vec![1])].into(),
         keys: [[9; 32]].into(),
-        path: vec!["id".into()],
+        paths: vec![vec!["id".into()]],
     };
     let erasures = [(ViewId(1), erasure)].into();
     MetaCommand::Inherit(Box::new(Inheritance::Erase { erasures, heirs: Vec::new(), alter }))

@@ -8,7 +8,7 @@
 //! ```text
 //! erasure:  id u64 | cut: frontier | counted: frontier | stream u64
 //!           | sources: list of (source u16 | list of u16) | keys: list of 32 bytes
-//!           | path: list of text
+//!           | paths: list of list of text
 //! erasures: newest u64 | forgotten u64 | list of (stream u64 | schema version u32)
 //!           | list of erasure
 //! command:  list of (view u64 | erasure)
@@ -48,8 +48,8 @@ pub struct Erasure {
     pub sources: KeyColumns,
     /// The hashes of the erased keys.
     pub keys: BTreeSet<KeyHash>,
-    /// If the column of the key has JSON documents, the names that lead to the key within them.
-    pub path: Vec<String>,
+    /// The first parts of the key may be fields of one JSON column. These names lead to each.
+    pub paths: Vec<Vec<String>>,
 }
 
 /// The erasures of one dataflow.
@@ -118,8 +118,11 @@ impl Erasure {
         }
         writer.count(self.keys.len());
         self.keys.iter().for_each(|key| writer.raw(key));
-        writer.count(self.path.len());
-        self.path.iter().for_each(|name| writer.text(name));
+        writer.count(self.paths.len());
+        for path in &self.paths {
+            writer.count(path.len());
+            path.iter().for_each(|name| writer.text(name));
+        }
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Erasure, Malformed> {
@@ -141,12 +144,16 @@ impl Erasure {
             keys.push(key);
         }
         check_ascending(keys.iter())?;
-        let mut path = Vec::new();
+        let mut paths = Vec::new();
         for _ in 0..reader.count(4)? {
-            path.push(reader.text()?.to_owned());
+            let mut path = Vec::new();
+            for _ in 0..reader.count(4)? {
+                path.push(reader.text()?.to_owned());
+            }
+            paths.push(path);
         }
         let sources = KeyColumns::from_iter(sources);
-        Ok(Erasure { id, stream, cut, counted, sources, keys: BTreeSet::from_iter(keys), path })
+        Ok(Erasure { id, stream, cut, counted, sources, keys: BTreeSet::from_iter(keys), paths })
     }
 }
 

@@ -352,7 +352,7 @@ fn a_reader_outlasts_a_view_that_its_erasure_renews() {
         counted: Frontier::default(),
         sources: [].into(),
         keys: [].into(),
-        path: Vec::new(),
+        paths: Vec::new(),
     };
     let erase = Inheritance::Erase { erasures: [(view, erasure)].into(), heirs: Vec::new(), alter };
     assert_eq!(
@@ -387,14 +387,15 @@ fn an_erasure_is_kept_until_every_holder_has_flushed_it() {
             counted: Frontier([(PARTITION, Offset(26))].into()),
             sources: [(0, vec![2])].into(),
             keys: [[9; 32]].into(),
-            path: vec!["id".into()],
+            paths: vec![vec!["id".into()]],
         };
         let erasures = [(view, erasure)].into();
         let erase = Inheritance::Erase { erasures, heirs: Vec::new(), alter: alter.clone() };
         MetaCommand::Inherit(Box::new(erase))
     };
     let bytes = |text: &str| text.replace('l', "00000000w").replace('w', "000000").replace(' ', "");
-    let rest = format!("01w 00w 1al 01l 01w 0000 01w 0200 01w {} 01w 02w 6964", "09".repeat(32));
+    let rest =
+        format!("01w 00w 1al 01l 01w 0000 01w 0200 01w {} 01w 01w 02w 6964", "09".repeat(32));
     assert!(hex(&erase(7).encode()).contains(&bytes(&format!("03 01w 01l 07l 00w {rest} 00w 01"))));
 
     // The view keeps its generation, and the cut moves to the events that remain.

@@ -97,6 +97,22 @@ pub(crate) fn is_injective(spelling: &Expr) -> bool {
         && spelling.children().into_iter().all(is_injective)
 }
 
+/// See [`Evaluate::is_text_cast`].
+pub(crate) fn is_text_cast(spelling: &Expr) -> bool {
+    match spelling.downcast_ref::<CastExpr>() {
+        Some(cast) => cast.cast_type().is_string() && is_text_cast(cast.expr()),
+        None => spelling.is::<Column>(),
+    }
+}
+
+/// See [`Evaluate::unmasked`].
+pub(crate) fn unmasked(expr: &Expr) -> Option<Expr> {
+    let mut results = results_of(expr.downcast_ref::<CaseExpr>()?);
+    results.retain(|it| it.downcast_ref::<Literal>().is_none_or(|own| !own.value().is_null()));
+    let [result] = results[..] else { return None };
+    Some(Arc::clone(result))
+}
+
 /// See [`Evaluate::choices`].
 pub(crate) fn choices(expr: &Expr) -> Option<Vec<usize>> {
     let results = match expr.downcast_ref::<CaseExpr>() {

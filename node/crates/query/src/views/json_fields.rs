@@ -1,17 +1,18 @@
-//! Finds the fields of JSON documents that an expression reads, so that one can be an erased key.
+//! Finds the fields of JSON documents that an expression reads, so that they can be erased keys.
 //!
 //! A *path* has the names of nested members. It ends before an index or a step that is computed.
 
 use std::sync::Arc;
 
+use alluvium_views::fold::{Evaluate, OverFields};
 use arrow::array::AsArray;
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
-use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{
-    BinaryExpr, CastExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, Literal,
+    CastExpr, Column, IsNotNullExpr, IsNullExpr, Literal,
 };
+use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
 
 type Expr = Arc<dyn PhysicalExpr>;
@@ -41,6 +42,7 @@ const DOCUMENTS: &[&str] = &[
 const TYPED_PREFIX: &str = "json_get";
 
 /// An expression that reads nothing but the part of a document at a path.
+#[derive(PartialEq, Eq)]
 struct Access {
     column: usize,
     path: Vec<String>,
@@ -82,34 +84,48 @@ pub(crate) fn over_field(expr: &Expr, column: usize, path: &[String]) -> Option<
     Arc::clone(expr).with_new_children(children.collect::<Option<_>>()?).ok()
 }
 
-/// See [`alluvium_views::fold::Evaluate::field_values`]. The condition must read only one column.
-pub(crate) fn field_values(condition: &Expr) -> Option<(Vec<String>, Vec<String>)> {
-    if let Some(list) = condition.downcast_ref::<InListExpr>().filter(|it| !it.negated()) {
-        return compared(list.expr(), list.list());
-    }
-    let binary = condition.downcast_ref::<BinaryExpr>()?;
-    let (left, right) = (binary.left(), binary.right());
-    match binary.op() {
-        Operator::Eq => {
-            compared(left, &[Arc::clone(right)]).or_else(|| compared(right, &[Arc::clone(left)]))
-        }
-        Operator::Or => {
-            let ((path, first), (other, second)) = (field_values(left)?, field_values(right)?);
-            (path == other).then(|| (path, [first, second].concat()))
-        }
-        _ => None,
+/// See [`Evaluate::field_paths`].
+pub(crate) fn field_paths(expr: &Expr) -> Vec<Vec<String>> {
+    match access(expr).filter(|it| !it.path.is_empty()) {
+        Some(access) => vec![access.path],
+        None => expr.children().into_iter().flat_map(field_paths).collect(),
     }
 }
 
-/// Returns the path of a field and the texts of some constants, without nulls.
-fn compared(field: &Expr, constants: &[Expr]) -> Option<(Vec<String>, Vec<String>)> {
-    let field =
-        access(field).filter(|it| it.result == AccessResult::Text && !it.path.is_empty())?;
-    let mut texts = Vec::new();
-    for constant in constants {
-        texts.extend(constant.downcast_ref::<Literal>()?.value().try_as_str()?.map(String::from));
+/// See [`Evaluate::over_fields`].
+pub(crate) fn over_fields(
+    expr: &Expr,
+    width: usize,
+    compile: fn(Expr) -> Arc<dyn Evaluate>,
+) -> Option<OverFields> {
+    let mut found = Vec::new();
+    let expr = replace_fields(expr, width, &mut found)?;
+    let column = found.first()?.column;
+    let reads_more = collect_columns(&expr).iter().any(|read| read.index() == column);
+    if reads_more || found.iter().any(|field| field.column != column) {
+        return None;
     }
-    Some((field.path, texts))
+    let fields = found.into_iter().enumerate().map(|(index, it)| (field_name(index), it.path));
+    Some(OverFields { expression: compile(expr), column, fields: fields.collect() })
+}
+
+/// Replaces the text of each field by the column at `width` plus its index in `found`.
+fn replace_fields(expr: &Expr, width: usize, found: &mut Vec<Access>) -> Option<Expr> {
+    let field = access(expr).filter(|it| it.result == AccessResult::Text && !it.path.is_empty());
+    if let Some(field) = field {
+        let index = found.iter().position(|known| *known == field).unwrap_or(found.len());
+        if index == found.len() {
+            found.push(field);
+        }
+        return Some(Arc::new(Column::new(&field_name(index), width + index)));
+    }
+    let children = expr.children().into_iter().map(|child| replace_fields(child, width, found));
+    Arc::clone(expr).with_new_children(children.collect::<Option<_>>()?).ok()
+}
+
+/// Returns a name that no column of a stream has.
+fn field_name(index: usize) -> String {
+    format!("\0field {index}")
 }
 
 fn access(expr: &Expr) -> Option<Access> {

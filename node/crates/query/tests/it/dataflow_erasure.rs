@@ -85,7 +85,7 @@ fn remove(world: &World, entries_max: usize, slice_bytes: usize, steps_max: u64)
     let keys = plan.graph.plan_erasure(&sources, &[]).unwrap().hashes(&[key], sha256).unwrap();
     let cut = Frontier::default();
     let erasure =
-        Erasure { id: 1, stream, counted: cut.clone(), cut, sources, keys, path: Vec::new() };
+        Erasure { id: 1, stream, counted: cut.clone(), cut, sources, keys, paths: Vec::new() };
     let eraser = Eraser::new(&plan.graph, &erasure, sha256).unwrap();
     let limits = Limits {
         bytes_max: 1 << 30,

@@ -116,7 +116,7 @@ impl Eraser {
     /// # Errors
     /// Fails if [`Graph::plan_erasure`] does.
     pub fn new(graph: &Graph, erasure: &Erasure, hash: HashKey) -> Result<Eraser, Obstacle> {
-        let mut plan = graph.plan_erasure(&erasure.sources, &erasure.path)?;
+        let mut plan = graph.plan_erasure(&erasure.sources, &erasure.paths)?;
         plan.add_row_tasks(&erasure.sources);
         let keys = plan.keys(erasure.keys.clone(), hash);
         Ok(Eraser { sources: erasure.sources.clone(), keys, plan })

@@ -11,7 +11,7 @@ use crate::fold::{Derivation, Embedding, Evaluate};
 /// The form by which a widened erasure compares keys.
 pub(super) const WIDE_FORM: usize = 1;
 
-/// The form that the sources have if the key is a field of JSON. Such an erasure is not widened.
+/// The form of a JSON document whose fields are parts of the key. Such an erasure is not widened.
 pub(super) const DOCUMENT_FORM: usize = 1;
 
 /// What one column has.
@@ -21,7 +21,7 @@ pub(super) enum Value {
     Other,
     /// The [tag](super::erasure_tags) of a union.
     Tag,
-    /// One column of the key. In any form but the first, it has all parts.
+    /// One column of the key. A document has all fields, and any later form has all parts.
     Key {
         part: usize,
         /// See [`super::erasure_keys`].
@@ -29,6 +29,9 @@ pub(super) enum Value {
         /// False if some rows of the erased events have another value here.
         is_total: bool,
     },
+    /// This part of a key of several, in the first form, or else a null, as in a key of `ROLLUP`.
+    /// It is never a constant or of another event, so it can be compared together with other parts.
+    Masked(usize),
     /// A value of other events than the row's own, which may [mention](super::erasure_mentions)
     /// the key.
     Shared(Origin, Share),
@@ -59,8 +62,8 @@ pub(super) struct Trace {
     /// True if the erasure is [widened](super::erasure_trace), so that all forms find the same
     /// keys.
     pub is_widened: bool,
-    /// The form in which the sources have the key: the first, or [`DOCUMENT_FORM`].
-    pub source_form: usize,
+    /// The number of parts that are fields of a JSON document. They come first.
+    pub fields: usize,
 }
 
 /// The columns by which erased rows are found.
@@ -82,8 +85,8 @@ pub(super) enum Form {
     Spelled(usize, Arc<dyn Evaluate>),
     /// A value that has the key among its components.
     Embedded(Embedding),
-    /// A JSON document that has the key at this path.
-    Document(Vec<String>),
+    /// A JSON document that has the first parts of the key at these paths.
+    Document(Vec<Vec<String>>),
 }
 
 /// The forms after the first.
@@ -99,6 +102,7 @@ impl Value {
     pub fn in_some_rows(self) -> Value {
         match self {
             Value::Key { part, form, .. } => Value::Key { part, form, is_total: false },
+            Value::Masked(part) => Value::Key { part, form: 0, is_total: false },
             Value::Shared(origin, Share::Key { part, form, .. }) => {
                 Value::Shared(origin, Share::Key { part, form, is_total: false })
             }
@@ -110,7 +114,7 @@ impl Value {
     pub fn obscured(self) -> Value {
         match self {
             Value::Other | Value::Tag => Value::Other,
-            Value::Key { .. } | Value::Computed => Value::Computed,
+            Value::Key { .. } | Value::Masked(_) | Value::Computed => Value::Computed,
             Value::Shared(_, Share::Beside) => self,
             Value::Shared(origin, _) => Value::Shared(origin, Share::Computed),
         }
@@ -136,6 +140,7 @@ impl Value {
             Value::Shared(..) => return self,
             Value::Other | Value::Tag => Share::Beside,
             Value::Key { part, form, is_total } => Share::Key { part, form, is_total },
+            Value::Masked(part) => Share::Key { part, form: 0, is_total: false },
             Value::Computed => Share::Computed,
         };
         Value::Shared(origin, share)
@@ -143,7 +148,7 @@ impl Value {
 
     /// Like [`Value::shared_by`], for a function. It brings nothing else, so it misses no key.
     pub fn as_result_of(self, origin: Origin) -> Value {
-        match self.owned() {
+        match self.owned().in_some_rows() {
             Value::Key { part, form, .. } => {
                 Value::Shared(origin, Share::Key { part, form, is_total: true })
             }
@@ -200,7 +205,9 @@ impl Trace {
     }
 
     fn own_values(&self) -> impl Iterator<Item = &Value> {
-        self.columns.iter().filter(|value| matches!(value, Value::Key { .. } | Value::Computed))
+        self.columns
+            .iter()
+            .filter(|value| matches!(value, Value::Key { .. } | Value::Masked(_) | Value::Computed))
     }
 
     /// Returns the trace for an operator that takes every key in a row for the row's own.
@@ -211,54 +218,100 @@ impl Trace {
         self.with(values.map(|value| if is_mixed { value.in_some_rows() } else { value }))
     }
 
-    /// Returns the parts of the key that the rows have in their first form.
+    /// Returns the parts of the key that the rows have in their first form or in a document.
     pub fn plain_parts(&self) -> BTreeSet<usize> {
-        let parts = self.columns.iter().filter_map(|value| match value {
-            Value::Key { part, form: 0, .. } => Some(*part),
-            _ => None,
-        });
-        parts.collect()
+        let mut parts = BTreeSet::new();
+        for value in &self.columns {
+            match value.in_some_rows() {
+                Value::Key { part, form: 0, .. } => parts.extend([part]),
+                Value::Key { form, .. } if self.is_document(form) => parts.extend(0..self.fields),
+                _ => {}
+            }
+        }
+        parts
+    }
+
+    /// Returns the parts that a row may have while another is [masked](Value::Masked).
+    pub fn lone_parts(&self) -> Vec<usize> {
+        let is_masked = |part: usize| self.columns.contains(&Value::Masked(part));
+        let is_lone = |part: &usize| (0..self.parts).any(|it| it != *part && is_masked(it));
+        (0..self.parts).filter(is_lone).collect()
     }
 
     /// Returns those parts, if some are missing and nothing else reveals the key. Such a part, as
     /// the tenant of a customer, belongs to other keys too.
     pub fn partial_key(&self) -> Option<BTreeSet<usize>> {
-        let is_plain = self.own_values().all(|value| matches!(value, Value::Key { form: 0, .. }));
+        let is_plain = self.own_values().all(|value| match value.in_some_rows() {
+            Value::Key { form, .. } => self.is_plain(form),
+            _ => false,
+        });
         Some(self.plain_parts()).filter(|parts| is_plain && (1..self.parts).contains(&parts.len()))
     }
 
     /// Returns the columns with the first complete form of the key, unless they would miss a row
     /// that reveals it.
     pub fn finder(&self) -> Option<Finder> {
-        let is_plain = self.plain_parts().len() == self.parts;
-        let keys = self.columns.iter().enumerate().filter_map(|(column, value)| match *value {
-            Value::Key { part, form, is_total } if form != 0 || is_plain => {
-                Some((column, part, form, is_total))
-            }
+        let forms = BTreeSet::from_iter(self.columns.iter().filter_map(|value| match value {
+            Value::Key { form, .. } => Some(*form),
             _ => None,
-        });
-        // A document finds all rows, even if its field is shown only in some.
-        let forms =
-            keys.clone().map(|(_, _, form, is_total)| (!(is_total && self.is_plain(form)), form));
-        let (_, form) = forms.min()?;
+        }));
+        let finders = Vec::from_iter(forms.into_iter().filter_map(|form| self.finder_by(form)));
         let has_others =
-            keys.clone().any(|key| key.2 != form) || self.columns.contains(&Value::Computed);
-        let keys = Vec::from_iter(keys.filter(|key| key.2 == form));
-        let parts = if form == 0 { self.parts } else { 1 };
-        let of_part = |part: usize| keys.iter().filter(move |key| key.1 == part);
-        let copy = |number: usize| {
-            let columns = (0..parts).map(|part| Some(of_part(part).nth(number)?.0));
-            columns.collect::<Option<Vec<usize>>>()
-        };
-        let copies = Vec::from_iter((0..keys.len()).map_while(copy));
-        let is_total = match parts {
-            1 => keys.iter().any(|key| key.3),
-            _ => keys.iter().all(|key| key.3),
-        };
+            1 < finders.len() || self.own_values().any(|it| !matches!(it, Value::Key { .. }));
+
+        // A document finds all rows, even if its field is shown only in some.
+        let rank = |it: &Finder| (!(it.is_total && self.is_plain(it.form)), it.form);
+        let is_enough = |it: &Finder| it.is_total || (it.copies[0].len() == 1 && !has_others);
+        let best = finders.into_iter().min_by_key(rank).filter(is_enough);
+        let finder = best.or_else(|| self.masked_finder())?;
         let tag = self.columns.iter().position(|value| *value == Value::Tag).zip(self.tag);
-        let is_enough = is_total || (parts == 1 && !has_others);
-        let has_tag = tag.is_some() == self.tag.is_some();
-        (is_enough && has_tag).then_some(Finder { copies, form, is_total, tag })
+        (tag.is_some() == self.tag.is_some()).then_some(Finder { tag, ..finder })
+    }
+
+    /// Returns the columns with one form, if they have all parts. A document is listed for each
+    /// of its fields, before the plain columns with the other parts.
+    fn finder_by(&self, form: usize) -> Option<Finder> {
+        let width = if self.is_plain(form) { self.parts } else { 1 };
+        let parts = Vec::from_iter((0..width).map(|part| {
+            let is_column = form == 0 || (self.is_document(form) && self.fields <= part);
+            if is_column { self.columns_with(part, 0) } else { self.columns_with(0, form) }
+        }));
+        let count = parts.iter().map(Vec::len).min().filter(|count| *count != 0)?;
+        let copy = |number: usize| Vec::from_iter(parts.iter().map(|columns| columns[number]));
+        let mut values = parts.iter().flatten().map(|column| self.columns[*column]);
+        let is_total = |value: Value| matches!(value, Value::Key { is_total: true, .. });
+        let is_total = if width == 1 { values.any(is_total) } else { values.all(is_total) };
+        Some(Finder { copies: (0..count).map(copy).collect(), form, is_total, tag: None })
+    }
+
+    /// Returns how to find the rows in which no part is [masked](Value::Masked), if the other rows
+    /// have nothing but plain parts.
+    fn masked_finder(&self) -> Option<Finder> {
+        let mut parts: Vec<Vec<usize>> = vec![Vec::new(); self.parts];
+        for (column, value) in self.columns.iter().enumerate() {
+            match *value {
+                Value::Masked(part) | Value::Key { part, form: 0, is_total: true } => {
+                    parts[part].push(column);
+                }
+                Value::Key { .. } | Value::Computed => return None,
+                Value::Other | Value::Tag | Value::Shared(..) => {}
+            }
+        }
+
+        // Any column of a part may be the one that is not null.
+        let mut copies: Vec<Vec<usize>> = vec![Vec::new()];
+        for columns in &parts {
+            for start in std::mem::take(&mut copies) {
+                copies.extend(columns.iter().map(|it| [start.as_slice(), &[*it]].concat()));
+            }
+        }
+        let is_complete = 1 < self.parts && !copies.is_empty();
+        is_complete.then_some(Finder { copies, form: 0, is_total: false, tag: None })
+    }
+
+    fn columns_with(&self, part: usize, form: usize) -> Vec<usize> {
+        let keys = [true, false].map(|is_total| Value::Key { part, form, is_total });
+        (0..self.columns.len()).filter(|column| keys.contains(&self.columns[*column])).collect()
     }
 
     /// Returns true if two forms find the same keys.
@@ -268,7 +321,11 @@ impl Trace {
 
     /// Returns true if a form has the key just as the condition has it.
     fn is_plain(&self, form: usize) -> bool {
-        form == 0 || form == self.source_form
+        form == 0 || self.is_document(form)
+    }
+
+    pub fn is_document(&self, form: usize) -> bool {
+        self.fields != 0 && form == DOCUMENT_FORM
     }
 
     /// Returns the trace after rows were removed by one form. Another form would select others.
@@ -304,15 +361,18 @@ impl Trace {
         forms: &mut Forms,
     ) -> Value {
         let read = Vec::from_iter((0..self.columns.len()).filter(|it| expression.reads(*it)));
-        let whole =
-            self.chosen(expression).or_else(|| self.embedded(expression, input, &read, forms));
+        let whole = self
+            .masked(expression, input, is_measurement, forms)
+            .or_else(|| self.chosen(expression))
+            .or_else(|| self.embedded(expression, input, &read, forms));
         if let Some(value) = whole {
             return value;
         }
 
+        let read = read.into_iter().filter(|it| self.columns[*it] != Value::Other);
+        let operands = Vec::from_iter(read.flat_map(|it| self.operands(expression, it, forms)));
         let mut values = Vec::new();
-        for column in read.into_iter().filter(|it| self.columns[*it] != Value::Other) {
-            let (value, derivation) = self.operand(expression, column, forms);
+        for (value, derivation) in operands {
             values.push(match (value, derivation) {
                 _ if expression.is_trivial() => return value,
                 (_, Derivation::Identity { spelling: None, is_total: true }) => value,
@@ -327,7 +387,7 @@ impl Trace {
                 {
                     value.obscured()
                 }
-                (Value::Key { .. }, _) => Value::Other,
+                (Value::Key { .. } | Value::Masked(_), _) => Value::Other,
                 (Value::Shared(origin, Share::Key { .. }), _) => {
                     let beside = Value::Shared(origin, Share::Beside);
                     if origin.is_side() || !is_measurement { beside } else { Value::Other }
@@ -339,25 +399,45 @@ impl Trace {
     }
 
     /// Returns what an expression reads of a column, and what it keeps of that. Of a document that
-    /// it does not copy, that is the key within it.
-    fn operand(
+    /// it does not copy, that is each field of the key.
+    fn operands(
         &self,
         expression: &dyn Evaluate,
         column: usize,
         forms: &[Form],
-    ) -> (Value, Derivation) {
+    ) -> Vec<(Value, Derivation)> {
         let (value, derivation) = (self.columns[column], expression.derivation(column));
-        if let Value::Key { part, form: DOCUMENT_FORM, is_total } = value.owned()
-            && let Form::Document(path) = &forms[DOCUMENT_FORM - 1]
+        if let Value::Key { form: DOCUMENT_FORM, is_total, .. } = value.owned()
+            && let Form::Document(paths) = &forms[DOCUMENT_FORM - 1]
             && !matches!(derivation, Derivation::Identity { spelling: None, .. })
         {
-            let key = Value::Key { part, form: 0, is_total };
-            return match expression.field_derivation(column, path) {
-                Some(own) => (value.origin().map_or(key, |origin| key.shared_by(origin)), own),
-                None => (value.obscured(), Derivation::Unknown),
-            };
+            let fields = paths.iter().enumerate().map(|(part, path)| {
+                let key = Value::Key { part, form: 0, is_total };
+                match expression.field_derivation(column, path) {
+                    Some(own) => (value.origin().map_or(key, |origin| key.shared_by(origin)), own),
+                    None => (value.obscured(), Derivation::Unknown),
+                }
+            });
+            return fields.collect();
         }
-        (value, derivation)
+        vec![(value, derivation)]
+    }
+
+    /// Returns the value of an expression that gives a part of the key or a null.
+    fn masked(
+        &self,
+        expression: &dyn Evaluate,
+        input: &Schema,
+        is_measurement: bool,
+        forms: &[Form],
+    ) -> Option<Value> {
+        let shown = expression.unmasked().filter(|_| 1 < self.parts)?;
+        match self.value_of(&*shown, input, is_measurement, &mut forms.to_vec()) {
+            Value::Masked(part) | Value::Key { part, form: 0, is_total: true } => {
+                Some(Value::Masked(part))
+            }
+            _ => None,
+        }
     }
 
     /// Returns a value in another spelling, if rows can be found by that.
@@ -368,6 +448,15 @@ impl Trace {
         is_total: bool,
         forms: &mut Forms,
     ) -> Option<Value> {
+        // A key of several parts has no spellings, but a field has one hash in all types of text.
+        if let Value::Key { part, form: 0, .. } = value.owned().in_some_rows()
+            && 1 < self.parts
+            && part < self.fields
+            && spelling.is_text_cast()
+        {
+            return Some(if is_total { value } else { value.in_some_rows() });
+        }
+
         let Value::Key { part, form, is_total: was_total } = value.owned() else { return None };
         let is_injective = spelling.is_injective();
         let spelled = Form::Spelled(form, spelling);

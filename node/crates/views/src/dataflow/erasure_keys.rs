@@ -89,7 +89,13 @@ impl Keys {
                 let search = embedding.search((form as u16, 0), self.hash);
                 return Ok(search.find(&key[0], &self.hashes));
             }
-            Some(Form::Document(path)) => return self.are_erased(&[texts_at(&key[0], path)?], 0),
+            Some(Form::Document(paths)) => {
+                let mut parts = key.to_vec();
+                for (part, path) in parts.iter_mut().zip(paths) {
+                    *part = texts_at(part, path)?;
+                }
+                return self.are_erased(&parts, 0);
+            }
             Some(Form::Spelled(..)) | None => {}
         }
         let hashes = key_hashes(key, form, self.hash)?;

@@ -5,11 +5,11 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use arrow::array::{
-    ArrayRef, AsArray, BinaryArray, BooleanArray, ListArray, StringArray, StructArray,
+    ArrayRef, AsArray, BinaryArray, BooleanArray, ListArray, StringArray, StructArray, UInt32Array,
 };
 use arrow::buffer::OffsetBuffer;
 use arrow::compute::kernels::zip::zip;
-use arrow::compute::{cast, filter, is_not_null};
+use arrow::compute::{cast, filter, is_not_null, take};
 use arrow::datatypes::{DataType, Fields};
 use arrow::error::ArrowError;
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,8 @@ use crate::fold::Evaluate;
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Listing {
     pub kind: ListingKind,
+    /// The part of the key that is listed.
+    pub part: usize,
     /// The [form](super::erasure_keys) of those keys, and its type.
     pub form: usize,
     pub key_type: DataType,
@@ -42,6 +44,24 @@ pub(super) enum ListingKind {
     Sketch(AggregateCall),
     /// The result of `naive_bayes`.
     Classes,
+}
+
+/// A column of some rows that has a [`Listing`].
+#[derive(Clone, Debug)]
+pub(super) struct ListedColumn {
+    pub column: usize,
+    /// The index of the listing.
+    pub listing: usize,
+    /// The columns of the key: this one for an item, and others for parts such as its tenant.
+    pub key: Vec<usize>,
+}
+
+/// The search for erased keys among the items in a [`ListedColumn`].
+struct Search<'a> {
+    keys: &'a Keys,
+    listing: &'a Listing,
+    place: &'a ListedColumn,
+    columns: &'a [ArrayRef],
 }
 
 /// A classifier whose classes stay unparsed, so that their numbers keep all digits.
@@ -67,12 +87,11 @@ impl Trace {
         else {
             return None;
         };
-        let Listing { kind, form, key_type } = known[index].clone();
+        let Listing { kind, part, form, key_type } = known[index].clone();
         let can_be_read =
             key_type.is_string() || key_type.is_integer() || json_wrapper(&key_type).is_some();
-        let has_documents = form != 0 && form == self.source_form;
-        (kind == ListingKind::Items && can_be_read && !has_documents).then(|| {
-            let listing = Listing { kind: ListingKind::JsonItems, form, key_type };
+        (kind == ListingKind::Items && can_be_read && !self.is_document(form)).then(|| {
+            let listing = Listing { kind: ListingKind::JsonItems, part, form, key_type };
             Value::Shared(origin, Share::Listed(listing.index_in(known)))
         })
     }
@@ -88,28 +107,55 @@ impl Listing {
         })
     }
 
-    /// Removes the erased keys from each value.
-    pub fn remove(&self, keys: &Keys, values: &ArrayRef) -> Edited {
-        let (edited, changed) = match &self.kind {
+    /// Returns what each item has of the key.
+    pub fn item(&self) -> Value {
+        Value::Key { part: self.part, form: self.form, is_total: true }
+    }
+}
+
+impl ListedColumn {
+    /// Removes the erased keys from each value, given all columns of the rows.
+    pub fn remove(&self, keys: &Keys, columns: &[ArrayRef]) -> Edited {
+        let search = Search { keys, listing: &keys.listings[self.listing], place: self, columns };
+        search.remove(&columns[self.column])
+    }
+}
+
+impl Search<'_> {
+    fn remove(&self, values: &ArrayRef) -> Edited {
+        let (edited, changed) = match &self.listing.kind {
             ListingKind::Items | ListingKind::Counters => {
-                return self.remove_items(keys, values.as_list());
+                return self.remove_items(values.as_list());
             }
-            ListingKind::JsonItems => self.edit_json_arrays(keys, values)?,
-            ListingKind::Sketch(call) => self.edit_sketches(keys, call, values)?,
-            ListingKind::Classes => self.edit_classifiers(keys, values)?,
+            ListingKind::JsonItems => self.edit_json_arrays(values)?,
+            ListingKind::Sketch(call) => self.edit_sketches(call, values)?,
+            ListingKind::Classes => self.edit_classifiers(values)?,
         };
         Ok((zip(&changed, &cast(&edited, values.data_type())?, values)?, changed))
     }
 
-    fn are_erased(&self, keys: &Keys, listed: &ArrayRef) -> Result<Vec<bool>, ArrowError> {
-        keys.are_erased(&[cast(listed, &self.key_type)?], self.form)
+    /// Returns for each item whether it is erased. `rows` has the number of the row of each.
+    fn are_erased(&self, items: &ArrayRef, rows: Vec<u32>) -> Result<Vec<bool>, ArrowError> {
+        let rows = UInt32Array::from(rows);
+        let key = self.place.key.iter().map(|column| {
+            if *column == self.place.column {
+                cast(items, &self.listing.key_type)
+            } else {
+                take(&self.columns[*column], &rows, None)
+            }
+        });
+        self.keys.are_erased(&key.collect::<Result<Vec<_>, _>>()?, self.listing.form)
     }
 
-    fn remove_items(&self, keys: &Keys, lists: &ListArray) -> Edited {
+    fn remove_items(&self, lists: &ListArray) -> Edited {
         let (field, offsets, items, nulls) = lists.clone().into_parts();
-        let has_counts = self.kind == ListingKind::Counters;
+        let has_counts = self.listing.kind == ListingKind::Counters;
         let listed = if has_counts { items.as_struct().column(0) } else { &items };
-        let erased = self.are_erased(keys, listed)?;
+        let mut rows = vec![0; listed.len()];
+        for (row, ends) in offsets.windows(2).enumerate() {
+            rows[ends[0] as usize..ends[1] as usize].fill(row as u32);
+        }
+        let erased = self.are_erased(listed, rows)?;
         let each = || offsets.windows(2).map(|ends| &erased[ends[0] as usize..ends[1] as usize]);
         let lengths = each().map(|erased| erased.iter().filter(|it| !**it).count());
         let items = filter(&items, &Vec::from_iter(erased.iter().map(|it| !it)).into())?;
@@ -118,14 +164,15 @@ impl Listing {
     }
 
     /// Returns the JSON arrays that change, and nulls for the others.
-    fn edit_json_arrays(&self, keys: &Keys, values: &ArrayRef) -> Edited {
+    fn edit_json_arrays(&self, values: &ArrayRef) -> Edited {
         let mut edited = vec![None; values.len()];
         for (row, json) in cast(values, &DataType::Utf8)?.as_string::<i32>().iter().enumerate() {
             // A constant in the place of an empty group need not be an array.
             let json = json.unwrap_or_default();
             let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(json) else { continue };
             let items = Vec::from_iter(items.into_iter().map(RawValue::get));
-            let erased = self.are_erased(keys, &self.read_json_items(&items)?)?;
+            let erased =
+                self.are_erased(&self.read_json_items(&items)?, vec![row as u32; items.len()])?;
             if !erased.contains(&true) {
                 continue;
             }
@@ -143,7 +190,7 @@ impl Listing {
 
     /// Returns the values that were converted to these items of a JSON array.
     fn read_json_items(&self, items: &[&str]) -> Result<ArrayRef, ArrowError> {
-        if let Some(fields) = json_wrapper(&self.key_type) {
+        if let Some(fields) = json_wrapper(&self.listing.key_type) {
             let texts = cast(&StringArray::from(items.to_vec()), fields[0].data_type())?;
             return Ok(Arc::new(StructArray::try_new(fields.clone(), vec![texts], None)?));
         }
@@ -154,18 +201,20 @@ impl Listing {
     }
 
     /// Returns the sketches that change, and nulls for the others.
-    fn edit_sketches(&self, keys: &Keys, call: &AggregateCall, values: &ArrayRef) -> Edited {
+    fn edit_sketches(&self, call: &AggregateCall, values: &ArrayRef) -> Edited {
         let has_changed = Cell::new(false);
-        let are_erased = |listed: &ArrayRef| {
-            let erased = self.are_erased(keys, listed).map_err(|error| StateError::Malformed {
-                what: "top_k",
-                reason: error.to_string(),
-            })?;
-            has_changed.set(erased.contains(&true));
-            Ok(erased)
-        };
         let mut edited = Vec::new();
-        for sketch in cast(values, &DataType::Binary)?.as_binary::<i32>() {
+        for (row, sketch) in cast(values, &DataType::Binary)?.as_binary::<i32>().iter().enumerate()
+        {
+            let are_erased = |listed: &ArrayRef| {
+                let erased = self.are_erased(listed, vec![row as u32; listed.len()]);
+                let erased = erased.map_err(|error| StateError::Malformed {
+                    what: "top_k",
+                    reason: error.to_string(),
+                })?;
+                has_changed.set(erased.contains(&true));
+                Ok(erased)
+            };
             let mut bytes = Vec::new();
             if let Some(mut sketch) = sketch {
                 let mut states = call.states().map_err(malformed)?;
@@ -182,7 +231,7 @@ impl Listing {
     }
 
     /// Returns the classifiers without the erased classes. One that has no class left is null.
-    fn edit_classifiers(&self, keys: &Keys, values: &ArrayRef) -> Edited {
+    fn edit_classifiers(&self, values: &ArrayRef) -> Edited {
         let mut edited = vec![None; values.len()];
         let mut changed = vec![false; values.len()];
         for (row, json) in cast(values, &DataType::Utf8)?.as_string::<i32>().iter().enumerate() {
@@ -191,7 +240,7 @@ impl Listing {
             for raw in std::mem::take(&mut model.classes) {
                 let class: Class = serde_json::from_str(raw.get()).map_err(malformed)?;
                 let label: ArrayRef = Arc::new(StringArray::from(vec![class.label]));
-                if self.are_erased(keys, &label)?[0] {
+                if self.are_erased(&label, vec![row as u32])?[0] {
                     model.rows -= class.rows;
                     changed[row] = true;
                 } else {

@@ -15,8 +15,14 @@ use arrow::error::ArrowError;
 use super::changes::Changes;
 use super::erasure_columns::{Trace, Value};
 use super::erasure_keys::{Keys, retracted};
+use super::erasure_listings::{ListedColumn, Listing};
+use super::erasure_plan::ErasurePlan;
 use super::erasure_trace::{KEEPS_VALUES, Obstacle};
 use super::graph::NodeId;
+
+const LACKS_SCOPE: Obstacle = "may have deleted values in the results of a window function, but \
+     stores the field by which it partitions only within a document; select that field as a \
+     column, in a subquery below the function and in the view";
 
 /// The function or the input of a join that has brought values of other events into a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,8 +65,8 @@ pub(super) enum Share {
 pub(super) struct Mention {
     /// The columns of each copy of the key, and its form.
     keys: Vec<(Vec<usize>, usize)>,
-    /// The columns that list keys, each with the index of its listing.
-    listed: Vec<(usize, usize)>,
+    /// The columns that list keys.
+    listed: Vec<ListedColumn>,
     /// The columns that become null if any of those has an erased key.
     beside: Vec<usize>,
     /// The columns of both sides of a full join. A row in which all have become null goes.
@@ -91,28 +97,47 @@ impl Origin {
 }
 
 impl Trace {
-    /// Returns the mentions of the key. The parts in an incomplete one are added to `kept_parts`.
-    pub fn mentions(&self, kept_parts: &mut BTreeSet<usize>) -> Result<Vec<Mention>, Obstacle> {
+    /// Returns the mentions of the key. The plan records that the parts in an incomplete one stay.
+    pub fn mentions(&self, plan: &mut ErasurePlan) -> Result<Vec<Mention>, Obstacle> {
         let revealing = self.columns.iter().filter(|value| value.reveals());
         let mut mentions = Vec::new();
         for origin in BTreeSet::from_iter(revealing.filter_map(|value| value.origin())) {
-            let alone = self.of_origin(origin);
-            match alone.partial_key() {
-                Some(parts) => kept_parts.extend(parts),
-                None => mentions.push(self.mention(origin, &alone).ok_or(KEEPS_VALUES)?),
+            let alone = self.of_origin(origin, &plan.listings);
+            if let Some(parts) = alone.partial_key() {
+                // Later state could take a missing part from the row's document, and would then
+                // differ from this state.
+                let is_document =
+                    |it: &Value| matches!(it, Value::Key { form, .. } if self.is_document(*form));
+                if origin.kind == OriginKind::ScopedFunction
+                    && self.columns.iter().any(is_document)
+                    && (0..self.fields).any(|part| !parts.contains(&part))
+                {
+                    return Err(LACKS_SCOPE);
+                }
+                plan.kept_parts.extend(parts);
+            } else {
+                plan.kept_parts.extend(alone.lone_parts());
+                mentions.push(self.mention(origin, &alone).ok_or(KEEPS_VALUES)?);
             }
         }
         Ok(mentions)
     }
 
     /// Returns the trace of the rows as if they belonged to the events of one origin.
-    fn of_origin(&self, origin: Origin) -> Trace {
-        let own = |it: &Value| if it.origin() == Some(origin) { it.owned() } else { Value::Other };
-        let mut alone = self.with(self.columns.iter().map(own));
-        if origin.kind == OriginKind::ScopedFunction {
-            let present = alone.plain_parts();
+    fn of_origin(&self, origin: Origin, listings: &[Listing]) -> Trace {
+        let mut alone = self.with(self.columns.iter().map(|value| match *value {
+            _ if value.origin() != Some(origin) => Value::Other,
+            Value::Shared(_, Share::Listed(index)) if 1 < self.parts => listings[index].item(),
+            _ => value.owned(),
+        }));
+
+        // The row supplies the other parts. If it supplied all, the key would be its own.
+        let present = alone.plain_parts();
+        if origin.kind == OriginKind::ScopedFunction && !present.is_empty() {
             for (own, value) in alone.columns.iter_mut().zip(&self.columns) {
-                if matches!(value, Value::Key { part, form: 0, .. } if !present.contains(part)) {
+                if let Value::Key { part, form: 0, .. } = value.in_some_rows()
+                    && !present.contains(&part)
+                {
                     *own = *value;
                 }
             }
@@ -134,7 +159,11 @@ impl Trace {
                 Share::Key { form, .. } if self.parts == 1 => {
                     mention.keys.push((vec![column], form));
                 }
-                Share::Listed(listing) if self.parts == 1 => mention.listed.push((column, listing)),
+                Share::Listed(listing) => {
+                    for key in self.listed_keys(column, alone)? {
+                        mention.listed.push(ListedColumn { column, listing, key });
+                    }
+                }
                 _ => {
                     needs_finder |= share != Share::Beside;
                     mention.beside.push(column);
@@ -142,13 +171,29 @@ impl Trace {
             }
         }
         if needs_finder {
-            let finder = alone.finder().filter(|finder| finder.is_total)?;
+            // Only a masked part keeps a finder of several columns from being total.
+            let finder = alone.finder().filter(|it| it.is_total || 1 < it.copies[0].len())?;
+            if self.parts != 1 && !mention.listed.is_empty() {
+                return None;
+            }
             if self.parts != 1 {
                 mention.keys.extend(finder.copies.into_iter().map(|copy| (copy, finder.form)));
             }
         }
         // The tag of a row says nothing about the events that it mentions.
         self.tag.is_none().then_some(mention)
+    }
+
+    /// Returns the lists of columns that make a whole key of each item in a column.
+    fn listed_keys(&self, column: usize, alone: &Trace) -> Option<Vec<Vec<usize>>> {
+        if self.parts == 1 {
+            return Some(vec![vec![column]]);
+        }
+        let values = alone.columns.iter().enumerate().map(|(index, value)| {
+            let is_needed = index == column || self.columns[index].origin().is_none();
+            if is_needed { *value } else { Value::Other }
+        });
+        Some(alone.with(values).finder()?.copies)
     }
 }
 
@@ -190,9 +235,9 @@ impl Keys {
             }
             changed = or(&changed, &found)?;
         }
-        for &(column, listing) in &mention.listed {
-            let found;
-            (columns[column], found) = self.listings[listing].remove(self, &columns[column])?;
+        for listed in &mention.listed {
+            let (edited, found) = listed.remove(self, columns)?;
+            columns[listed.column] = edited;
             changed = or(&changed, &found)?;
         }
 

@@ -169,7 +169,12 @@ impl ErasurePlan {
 
     /// Returns the form in which the sources have the key.
     pub(super) fn source_form(&self) -> usize {
-        if matches!(self.forms.first(), Some(Form::Document(_))) { DOCUMENT_FORM } else { 0 }
+        if self.fields() == 0 { 0 } else { DOCUMENT_FORM }
+    }
+
+    /// Returns the number of parts of the key that are fields of JSON.
+    pub(super) fn fields(&self) -> usize {
+        if let Some(Form::Document(paths)) = self.forms.first() { paths.len() } else { 0 }
     }
 
     /// Records that some state is not searched for all rows of the erased events.

@@ -32,6 +32,9 @@ const HAS_FORGOTTEN: Obstacle = "keeps only the best rows or values of an input 
 pub(super) const HAS_FREED: Obstacle = "frees its state by a watermark, and has computed rows of \
                                         other keys from the deleted events, so it cannot take \
                                         those back";
+const HAS_KEY_TWICE: Obstacle = "may have deleted values both in an aggregate and in the keys of \
+     only some groups, as with ROLLUP or CASE, and cannot erase them from both; such an aggregate \
+     needs a view of its own";
 const HAS_NESTED_KEY: Obstacle =
     "joins on a range and on an array or struct, so it cannot list rows";
 
@@ -47,7 +50,7 @@ impl Tracer<'_> {
             self.guard(port, rows, Guard::Erased(finder.clone()));
             actions.push(Action::Retract(finder));
         }
-        let mentions = rows.mentions(&mut self.plan.kept_parts)?;
+        let mentions = rows.mentions(&mut self.plan)?;
         if !mentions.is_empty() {
             // The row of an erased event has the result of a function too.
             let mut origins = rows.columns.iter().filter_map(|value| value.origin());
@@ -69,7 +72,14 @@ impl Tracer<'_> {
             self.plan.kept_parts.extend(parts);
             return Ok(None);
         }
-        rows.reveals_own().then(|| rows.finder().ok_or(KEEPS_VALUES)).transpose()
+        if !rows.reveals_own() {
+            return Ok(None);
+        }
+        let finder = rows.finder().ok_or(KEEPS_VALUES)?;
+        if !finder.is_total {
+            self.plan.kept_parts.extend(rows.lone_parts());
+        }
+        Ok(Some(finder))
     }
 
     /// Records that some state does not look for the erased events among these rows.
@@ -172,9 +182,18 @@ impl Tracer<'_> {
 
     pub(super) fn group(&mut self, id: NodeId, group: &Group, input: &Trace) -> Traced {
         // A group takes every key for that of its row, except for those in sketches that it merges.
-        let mut owned = input.owned();
-        for call in group.calls.iter().filter(|call| call.merged_sketches(input).is_some()) {
-            owned.columns[call.arguments.start] = input.columns[call.arguments.start];
+        let merges = group.calls.iter().filter(|call| call.merged_sketches(input).is_some());
+        let sketches = Vec::from_iter(merges.map(|call| call.arguments.start));
+        let mut rest = input.clone();
+        for column in &sketches {
+            rest.columns[*column] = Value::Other;
+        }
+
+        // A part of the key beside a sketch, such as its tenant, is that of all keys in it.
+        let is_scope = rest.partial_key().is_some() && !rest.has_mentions();
+        let mut owned = if is_scope { rest.owned() } else { input.owned() };
+        for column in sketches {
+            owned.columns[column] = input.columns[column];
         }
         let input = &owned;
         let keys = input.of(0..group.key_count());
@@ -198,7 +217,7 @@ impl Tracer<'_> {
         if keys.reveals() && keys.partial_key().is_none() {
             // Some go too. Events that come again would need two guards for that.
             if input.flow == Flow::Events {
-                return Err(KEEPS_VALUES);
+                return Err(if finder.is_some() { HAS_KEY_TWICE } else { KEEPS_VALUES });
             }
             self.site(id, 0, &keys, true)?;
         }
@@ -228,7 +247,7 @@ impl Tracer<'_> {
                 if is_stored { *value } else { Value::Other }
             }));
             if call.merged_sketches(input).is_some() {
-                let action = Action::Blank(stored.mentions(&mut self.plan.kept_parts)?);
+                let action = Action::Blank(stored.mentions(&mut self.plan)?);
                 self.plan.tasks.push(Task::Values { node, call: index, action });
                 continue;
             }
@@ -408,7 +427,10 @@ fn add_equal_columns(join: &Join, side: usize, rows: &Trace, output: &mut Trace)
         let value = rows.columns[own];
         // A key of several columns is found only if every copy of it is in all its rows.
         let can_be_found = is_always_paired || rows.parts == 1;
-        if matches!(value, Value::Key { .. }) && equal < other.width && can_be_found {
+        if matches!(value, Value::Key { .. } | Value::Masked(_))
+            && equal < other.width
+            && can_be_found
+        {
             output.columns[start + equal] =
                 if is_always_paired { value } else { value.in_some_rows() };
         }

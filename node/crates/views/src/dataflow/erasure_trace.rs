@@ -26,8 +26,14 @@ use crate::fold::{Derivation, Evaluate, is_measurement};
 /// The reason for which a view cannot follow a `DELETE`. It completes "the view …".
 pub type Obstacle = &'static str;
 
-pub(super) const KEEPS_VALUES: Obstacle = "may have deleted values in its state, but cannot search for them: that needs a condition \
-     with = or IN, on columns or one JSON field (->>) that the view stores in a recognizable form";
+pub(super) const KEEPS_VALUES: Obstacle = "may have deleted values in its state, but cannot search \
+     for them: it does not store them in a recognizable form";
+const KEEPS_PARTS: Obstacle = "may have deleted values in its state, but cannot search for them: \
+     it finds a key of several columns or fields only where they are unchanged and of one event; \
+     a condition on one of them may be accepted, but erases that value whatever the others are, \
+     as for every tenant";
+const NEEDS_KEYS: Obstacle = "may have deleted values in its state, but cannot search for them: \
+     that needs a condition with = or IN, on columns or on fields (->>) of one JSON column";
 
 /// One attempt to plan an erasure.
 pub(super) struct Tracer<'a> {
@@ -49,17 +55,17 @@ pub(super) struct Tracer<'a> {
 
 impl Graph {
     /// Plans the removal of some keys from all state after these sources. A source without columns
-    /// is only read again. With a `path`, the keys are a field of the JSON in the sources' column.
+    /// is only read again. With `paths`, the first parts of the key are fields of one JSON column.
     ///
     /// # Errors
     /// Returns why the keys cannot be removed.
     pub fn plan_erasure(
         &self,
         sources: &KeyColumns,
-        path: &[String],
+        paths: &[Vec<String>],
     ) -> Result<ErasurePlan, Obstacle> {
-        if !path.is_empty() {
-            return self.plan_by(sources, Some(&Form::Document(path.to_vec())));
+        if !paths.is_empty() {
+            return self.plan_by(sources, Some(&Form::Document(paths.to_vec())));
         }
         self.plan_by(sources, None).or_else(|obstacle| {
             let is_single = sources.values().all(|columns| columns.len() <= 1);
@@ -94,9 +100,12 @@ impl Graph {
     /// Plans an erasure, given the document that has the key, or a spelling by which it is widened.
     fn plan_by(&self, sources: &KeyColumns, given: Option<&Form>) -> Result<ErasurePlan, Obstacle> {
         let parts = sources.values().map(Vec::len).max().unwrap_or(0);
-        let form = if matches!(given, Some(Form::Document(_))) { DOCUMENT_FORM } else { 0 };
+        let fields = if let Some(Form::Document(paths)) = given { paths.len() } else { 0 };
         let seeds = BTreeMap::from_iter(sources.iter().map(|(source, columns)| {
-            let key = |part| Value::Key { part, form, is_total: true };
+            let key = |part: usize| {
+                let (part, form) = if part < fields { (0, DOCUMENT_FORM) } else { (part, 0) };
+                Value::Key { part, form, is_total: true }
+            };
             let values = (0..columns.len()).map(|part| (usize::from(columns[part]), key(part)));
             (usize::from(*source), values.collect())
         }));
@@ -110,7 +119,9 @@ impl Graph {
                 tracer.plan.is_widened = matches!(given, Some(Form::Spelled(..)));
                 tracer.run(&seeds, parts)
             };
-            run(true).or_else(|_| run(false))
+            let explained =
+                |it: Obstacle| if it == KEEPS_VALUES && 1 < parts { KEEPS_PARTS } else { it };
+            run(true).or_else(|_| run(false)).map_err(explained)
         };
         match attempt(false) {
             Ok(plan) if !self.has_horizon() || !plan.has_tasks() || is_apart(&plan) => Ok(plan),
@@ -124,7 +135,8 @@ impl Graph {
     /// Returns why they may not stay.
     pub fn check_counting(&self, source: usize, condition: &[usize]) -> Result<(), Obstacle> {
         let values = condition.iter().map(|column| (*column, Value::Computed)).collect();
-        Tracer::new(self, false).run(&BTreeMap::from([(source, values)]), 0).map(drop)
+        let plan = Tracer::new(self, false).run(&BTreeMap::from([(source, values)]), 0);
+        plan.map(drop).map_err(|it| if it == KEEPS_VALUES { NEEDS_KEYS } else { it })
     }
 
     /// Returns the other sources whose rows a union or a full join mixes with those of `sources`,
@@ -201,7 +213,7 @@ impl<'a> Tracer<'a> {
                         flow: Flow::Events,
                         tag: None,
                         is_widened: self.plan.is_widened,
-                        source_form: self.plan.source_form(),
+                        fields: self.plan.fields(),
                     }
                 }),
                 _ => self.through(id, &inputs)?,

@@ -32,7 +32,8 @@ impl Tracer<'_> {
             return Ok(first.with(columns.map(value)));
         }
         let mut output = first.with(columns.clone().map(|column| united_value(&traced, column)));
-        let is_key = |column| matches!(output.columns[column], Value::Key { .. });
+        let is_key =
+            |column| matches!(output.columns[column], Value::Key { .. } | Value::Masked(_));
         let mut mixes =
             columns.clone().any(|column| is_key(column) && self.mixes(id, &inputs, column));
         let mentions = |column: usize| traced.iter().any(|it| it.of([column]).has_mentions());

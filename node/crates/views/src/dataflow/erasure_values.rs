@@ -62,8 +62,10 @@ impl Call {
         listings: &mut Vec<Listing>,
     ) -> Value {
         let result = self.result_of(input);
-        let origin = Origin::of_function(place.0, place.1, result, keys);
-        match self.listing(input, listings) {
+        let listing = self.listing(input, listings);
+        let shown = listing.as_ref().map_or(result, Listing::item);
+        let origin = Origin::of_function(place.0, place.1, shown, keys);
+        match listing {
             Some(listing) => Value::Shared(origin, Share::Listed(listing.index_in(listings))),
             None => result.as_result_of(origin),
         }
@@ -74,7 +76,8 @@ impl Call {
         if let Some(sketches) = self.merged_sketches(input) {
             return Some(Listing { kind: ListingKind::Counters, ..known[sketches].clone() });
         }
-        let Value::Key { form, .. } = input.columns[self.kept_arguments().next()?] else {
+        let item = input.columns[self.kept_arguments().next()?];
+        let Value::Key { part, form, .. } = item.in_some_rows() else {
             return None;
         };
         let kind = match (&self.call.aggregate, self.call.output) {
@@ -86,7 +89,8 @@ impl Call {
             _ if self.has_classes() => ListingKind::Classes,
             _ => return None,
         };
-        Some(Listing { kind, form, key_type: self.values.schema.field(0).data_type().clone() })
+        let key_type = self.values.schema.field(0).data_type().clone();
+        Some(Listing { kind, part, form, key_type })
     }
 
     /// Returns the listing of the argument, if the call merges sketches that have the key.

@@ -137,7 +137,7 @@ impl Tracer<'_> {
         let each = totals.functions.iter().zip(functions);
         let states = each.flat_map(|(total, value)| repeat_n(*value, total.state_fields().len()));
         let subtotal = rows.with(partition.iter().copied().chain(states));
-        let mentions = subtotal.mentions(&mut self.plan.kept_parts)?;
+        let mentions = subtotal.mentions(&mut self.plan)?;
         let is_in_subtotals = !mentions.is_empty() || order.iter().any(|value| value.reveals());
 
         // A subtotal outlasts its rows, so it must not be under a spelling of their key.
@@ -181,20 +181,24 @@ impl Tracer<'_> {
         let rows = Trace { flow: Flow::Stored, ..rows.clone() };
         let value =
             rows.value_of(argument, schema, is_measurement(&key_type), &mut self.plan.forms);
-        let Value::Key { form, .. } = value else { return None };
+        let Value::Key { part, form, .. } = value.in_some_rows() else { return None };
         let kind = if has_counts { ListingKind::Counters } else { ListingKind::Items };
-        Some(Listing { kind, form, key_type }.index_in(&mut self.plan.listings))
+        Some(Listing { kind, part, form, key_type }.index_in(&mut self.plan.listings))
     }
 
     /// Like [`Tracer::function_values`], for functions that read the rows of other keys.
     fn function_mentions(&mut self, id: NodeId, window: &Window, rows: &Trace) -> Vec<Value> {
-        let partition = rows.of(window.partition.keys.iter().map(|key| key.0));
+        // A masked part, such as a tenant, is not fixed: all tenants share the partition of nulls.
+        let mut partition = rows.of(window.partition.keys.iter().map(|key| key.0));
+        partition.columns.retain(|value| !matches!(value, Value::Masked(_)));
         let schema = &window.rows.schema;
         let nulls = conform(schema, null_columns(schema, 1), 1).ok();
         let mut values = self.function_values(window, rows);
         for (index, (value, function)) in values.iter_mut().zip(expressions(window)).enumerate() {
-            let origin = Origin::of_function(id, index, *value, &partition);
-            *value = match self.function_listing(window, index, rows) {
+            let listing = self.function_listing(window, index, rows);
+            let shown = listing.map_or(*value, |it| self.plan.listings[it].item());
+            let origin = Origin::of_function(id, index, shown, &partition);
+            *value = match listing {
                 Some(listing) => Value::Shared(origin, Share::Listed(listing)),
                 None => value.as_result_of(origin),
             };

@@ -47,10 +47,26 @@ pub trait Evaluate: Send + Sync + Debug {
         None
     }
 
-    /// Returns a path in a JSON column and some texts, if the expression is known to be true
-    /// exactly where the field at that path has one of them.
-    fn field_values(&self) -> Option<(Vec<String>, Vec<String>)> {
+    /// Returns the paths at which the expression is known to read JSON documents.
+    fn field_paths(&self) -> Vec<Vec<String>> {
+        Vec::new()
+    }
+
+    /// Returns the expression with a column in the place of each JSON field, if it reads fields of
+    /// one column as texts, and nothing else of that column. The input has `width` columns.
+    fn over_fields(&self, width: usize) -> Option<OverFields> {
+        let _ = width;
         None
+    }
+
+    /// Returns `value`, if the expression is known to be `CASE WHEN … THEN value END`.
+    fn unmasked(&self) -> Option<Arc<dyn Evaluate>> {
+        None
+    }
+
+    /// Returns true if a [spelling](Derivation) is known to do nothing but cast to types of text.
+    fn is_text_cast(&self) -> bool {
+        false
     }
 
     /// Returns true if a [spelling](Derivation) is known to give no two keys the same value.
@@ -87,6 +103,17 @@ pub trait Evaluate: Send + Sync + Debug {
         let _ = column;
         None
     }
+}
+
+/// An expression that reads JSON fields from further columns, after those of its input.
+#[derive(Debug)]
+pub struct OverFields {
+    /// The expression.
+    pub expression: Arc<dyn Evaluate>,
+    /// The input column with the documents.
+    pub column: usize,
+    /// The name of each further column, and the path of its field.
+    pub fields: Vec<(String, Vec<String>)>,
 }
 
 /// The failure of an expression.

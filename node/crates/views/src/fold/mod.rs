@@ -49,7 +49,7 @@ mod tests;
 pub use assemble::pane_length;
 pub use component::{Component, Location, PathStep};
 pub use definition::{
-    AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, Window, WindowKind,
+    AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, OverFields, Window, WindowKind,
 };
 pub use derivation::{Derivation, is_measurement, spell};
 pub use embedding::Embedding;

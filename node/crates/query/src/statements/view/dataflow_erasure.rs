@@ -25,8 +25,9 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 
 use super::deleted_rows;
-use super::erasure::{Condition, Erasure, NamedKeys, refusal, too_many_keys};
+use super::erasure::{Condition, Erasure, refusal, too_many_keys};
 use super::fold_erasure::spelling_notice;
+use super::named_keys::{KeyPart, NamedKeys, document_of};
 use super::unsearchable::{narrowed, parts_notice, skip};
 use crate::context::Context;
 use crate::host::Freshness;
@@ -48,14 +49,14 @@ pub(crate) struct Plan {
 struct Effect {
     /// Those that lose the rows with the erased keys.
     erased: KeyColumns,
-    /// See [`Condition::path`].
-    path: Vec<String>,
+    /// The paths of the parts of the key that are fields of JSON.
+    paths: Vec<Vec<String>>,
     /// How they lose them.
     plan: ErasurePlan,
     /// The hashes of all forms of the keys.
     hashes: BTreeSet<KeyHash>,
     /// The columns of the condition that stay in some state, because that lacks the others.
-    kept: BTreeSet<String>,
+    kept: BTreeSet<KeyPart>,
     /// The other streams whose sources are among those, because of a union.
     united: BTreeSet<String>,
     /// If some may go on counting the deleted events, the columns and fields that those read.
@@ -139,7 +140,7 @@ pub(crate) async fn plan(
             counted,
             keys: effect.hashes,
             sources: effect.erased,
-            path: effect.path,
+            paths: effect.paths,
         };
         plan.erasures.insert(view.id, erasure);
     }
@@ -216,15 +217,15 @@ fn effect_on(
     let sources = sources_over(plan, stream);
 
     // The sources that have all columns of the condition look for the keys.
-    let path = condition.map(|condition| condition.path.clone()).unwrap_or_default();
-    let mut effect = Effect { path, ..Effect::default() };
+    let mut effect = Effect::default();
     if let Some(keys) = keys {
+        effect.paths = keys.keys().filter_map(KeyPart::path).map(<[String]>::to_vec).collect();
         for (source, schema) in &sources {
             effect.erased.extend(key_columns(keys, schema).map(|it| (*source as u16, it)));
         }
-        effect.plan = plan.graph.plan_erasure(&effect.erased, &effect.path).or_else(|_| {
+        effect.plan = plan.graph.plan_erasure(&effect.erased, &effect.paths).or_else(|_| {
             effect.add_united(plan, keys, has_expired)?;
-            let united = plan.graph.plan_erasure(&effect.erased, &effect.path);
+            let united = plan.graph.plan_erasure(&effect.erased, &effect.paths);
             united.or_else(|obstacle| effect.find_joined_column(plan, keys).ok_or(obstacle))
         })?;
         effect.add_rereads(plan, keys, has_expired)?;
@@ -255,9 +256,9 @@ fn effect_on(
         }
         if !has_keys || effect.plan.effects.contains(&ErasureEffect::Stays) {
             // A document has other fields beside the key.
-            let has_path = !effect.path.is_empty();
+            let document = keys.and_then(document_of).and_then(|it| schema.index_of(it).ok());
             let fields = schema.fields().iter().enumerate();
-            let others = fields.filter(|it| has_path || !read.contains(&it.0));
+            let others = fields.filter(|it| document == Some(it.0) || !read.contains(&it.0));
             let names = others.map(|(index, field)| {
                 if read.contains(&index) {
                     format!("any fields of {} that it stores without the key", field.name())
@@ -270,7 +271,7 @@ fn effect_on(
     }
     if !effect.plan.has_tasks() {
         effect.erased.clear();
-        effect.path.clear();
+        effect.paths.clear();
     }
     Ok(effect)
 }
@@ -301,7 +302,7 @@ fn sources_of(plan: &DataflowPlan) -> Vec<(usize, &SchemaRef)> {
 
 /// Returns the columns of a source that have the names of those of a condition.
 fn key_columns(keys: &NamedKeys, source: &SchemaRef) -> Option<Vec<u16>> {
-    let place = |name: &String| u16::try_from(source.index_of(name).ok()?).ok();
+    let place = |part: &KeyPart| u16::try_from(source.index_of(part.column()).ok()?).ok();
     keys.keys().map(place).collect()
 }
 
@@ -373,13 +374,13 @@ impl Effect {
         }
 
         // The copies plan with these sources too.
-        plan.graph.plan_erasure(&self.erased, &self.path).map(drop)
+        plan.graph.plan_erasure(&self.erased, &self.paths).map(drop)
     }
 
     /// Finds the column in which the other input of a full join has the key under another name.
     /// Only with that column can the `coalesce` of both be searched.
     fn find_joined_column(&mut self, plan: &DataflowPlan, keys: &NamedKeys) -> Option<ErasurePlan> {
-        let key = keys.values().next().filter(|_| keys.len() == 1 && self.path.is_empty())?;
+        let key = keys.values().next().filter(|_| keys.len() == 1 && self.paths.is_empty())?;
         let lacks_key =
             |source: usize| self.erased.get(&(source as u16)).is_some_and(Vec::is_empty);
         let (source, schema) =

@@ -6,7 +6,7 @@
 //!   it, or only others. The former groups go, with their history.
 //! - Otherwise [`super::fold_erasure`] decides.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +16,11 @@ use alluvium_core::lineage::{ERASED_KEYS_MAX, Edit, ErasedKeys, Lineage};
 use alluvium_core::meta::version::INHERITED_STATE;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::{View, ViewDefinition, ViewEntry, ViewOptions};
-use alluvium_formats::columns::scan_schema;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::Read;
-use alluvium_views::dataflow::{conform, nullable};
 use alluvium_views::fold::{Definition, Evaluate, Groups, KeyHasher, Selection};
-use arrow::array::{ArrayRef, AsArray, RecordBatch, StringArray, UInt64Array, new_null_array};
-use arrow::compute::{cast, filter, take};
+use arrow::array::{AsArray, RecordBatch, new_null_array};
+use arrow::compute::cast;
 use arrow::datatypes::DataType;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{self, SetExpr};
@@ -35,9 +33,6 @@ use crate::host::Freshness;
 /// The longest time for which a statement waits until new generations have their state.
 const BUILD_WAIT_MAX: Duration = Duration::from_secs(30);
 const BUILD_POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// The keys that a condition names: an array for each of its columns, with a row for each key.
-pub(super) type NamedKeys = BTreeMap<String, ArrayRef>;
 
 /// What the folds need to know of a `DELETE`.
 pub(crate) struct Erasure {
@@ -70,8 +65,6 @@ pub(super) struct Condition {
     pub fold: Arc<Definition>,
     pub filter: Arc<dyn Evaluate>,
     pub columns: BTreeSet<String>,
-    /// The path of the JSON field that has the keys. It is empty if the columns themselves do.
-    pub path: Vec<String>,
 }
 
 impl Erasure {
@@ -228,54 +221,11 @@ impl Predicate {
         let fold = Arc::clone(&part.definition);
         let filter = fold.filter.clone()?;
         let columns = columns_read(&fold, &*filter);
-        let (path, _) = filter.field_values().unwrap_or_default();
-        (!columns.is_empty()).then_some(Condition { fold, filter, columns, path })
+        (!columns.is_empty()).then_some(Condition { fold, filter, columns })
     }
 }
 
 impl Condition {
-    /// Returns all values of its columns or its field that satisfy the condition, if it names them.
-    pub(super) fn named_keys(&self, stream: &Stream) -> Result<Option<NamedKeys>, SqlError> {
-        if let Some((column, (_, texts))) = self.columns.first().zip(self.filter.field_values()) {
-            let texts: ArrayRef = Arc::new(StringArray::from(texts));
-            return Ok(Some(NamedKeys::from([(column.clone(), texts)])));
-        }
-        let named = self.columns.iter().map(|name| self.filter.required_values(name));
-        let Some(named) = named.collect::<Option<Vec<ArrayRef>>>() else { return Ok(None) };
-        let count = named.iter().fold(1, |count: usize, values| count.saturating_mul(values.len()));
-        if ERASED_KEYS_MAX < count {
-            return Err(too_many_keys());
-        }
-
-        // Combine each value of a column with all values of the others.
-        let mut candidates = BTreeMap::new();
-        let mut stride = 1;
-        for (name, values) in self.columns.iter().zip(&named) {
-            let indexes = (0..count).map(|row| (row / stride % values.len()) as u64);
-            candidates.insert(name, take(values, &UInt64Array::from_iter_values(indexes), None)?);
-            stride *= values.len();
-        }
-
-        // Make an event of each combination. The condition reads none of the null columns.
-        let schema = nullable(self.fold.input.fields());
-        let columns = schema.fields().iter().map(|field| match candidates.get(field.name()) {
-            Some(values) => Arc::clone(values),
-            None => new_null_array(field.data_type(), count),
-        });
-        let events = conform(&schema, columns.collect(), count)?;
-        let Ok(verdicts) = self.filter.evaluate(&events) else { return Ok(None) };
-        let verdicts = cast(&verdicts, &DataType::Boolean)?;
-
-        // Keep those that satisfy it, in the types that views read.
-        let scanned = scan_schema(&stream.definition.schema);
-        let mut keys = NamedKeys::new();
-        for (name, values) in candidates {
-            let values = filter(&values, verdicts.as_boolean())?;
-            keys.insert(name.clone(), cast(&values, scanned.field_with_name(name)?.data_type())?);
-        }
-        Ok(Some(keys))
-    }
-
     /// Returns the grouping keys that are the columns of the condition, if all of those are keys.
     fn key_columns(&self, fold: &Definition) -> Option<BTreeSet<u16>> {
         let is_window = |index: usize| fold.window.is_some_and(|window| window.group == index);

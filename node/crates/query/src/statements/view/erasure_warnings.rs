@@ -1,15 +1,19 @@
 //! Warns of a view that will refuse a `DELETE`, while it can still be changed without a loss.
 //!
 //! Nothing says which columns identify a person, so an erasure is planned for each text and
-//! integer.
+//! integer, and for each field of JSON that the view reads.
+
+use std::collections::BTreeSet;
 
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns::scan_schema;
+use alluvium_views::dataflow::Operator;
 use arrow::array::new_empty_array;
+use arrow::datatypes::DataType;
 
 use super::dataflow_erasure;
-use super::erasure::NamedKeys;
 use super::fold_erasure::Planner;
+use super::named_keys::{KeyPart, NamedKeys};
 use crate::context::Context;
 use crate::views::CompiledView;
 
@@ -44,7 +48,35 @@ fn streams_of(compiled: &CompiledView) -> Vec<&Stream> {
     folded.chain(scanned.map(|stream| &**stream)).collect()
 }
 
+/// Returns the paths at which a view reads JSON, in whichever column.
+fn paths_of(compiled: &CompiledView) -> BTreeSet<Vec<String>> {
+    let mut paths = BTreeSet::new();
+    if let Some(part) = &compiled.maintained {
+        let keys = part.definition.groups.iter().map(|key| &key.expression);
+        let arguments = part.definition.aggregates.iter().flat_map(|column| &column.arguments);
+        paths.extend(keys.chain(arguments).flat_map(|value| value.field_paths()));
+    }
+    for node in compiled.dataflow.iter().flat_map(|plan| &plan.graph.nodes) {
+        if let Operator::Project(values) = &node.operator {
+            paths.extend(values.iter().flat_map(|value| value.field_paths()));
+        }
+    }
+    paths
+}
+
 fn warning(name: &str, compiled: &CompiledView, stream: &Stream) -> Option<String> {
+    let is_refused = |part: &KeyPart, data_type: &DataType| {
+        let keys = NamedKeys::from([(part.clone(), new_empty_array(data_type))]);
+        match (&compiled.maintained, &compiled.dataflow) {
+            (Some(own), _) => {
+                Planner { name, fold: &own.definition, condition: None, keys: Some(&keys) }
+                    .is_unsearchable()
+            }
+            (None, Some(plan)) => dataflow_erasure::is_unsearchable(plan, stream.id, &keys),
+            (None, None) => false,
+        }
+    };
+    let paths = paths_of(compiled);
     let schema = scan_schema(&stream.definition.schema);
     let mut columns = Vec::new();
     for field in schema.fields().iter().filter(|field| !field.name().starts_with('_')) {
@@ -52,17 +84,18 @@ fn warning(name: &str, compiled: &CompiledView, stream: &Stream) -> Option<Strin
         if !data_type.is_string() && !data_type.is_integer() {
             continue;
         }
-        let keys = NamedKeys::from([(field.name().clone(), new_empty_array(data_type))]);
-        let is_refused = match &compiled.maintained {
-            Some(part) => {
-                Planner { name, fold: &part.definition, condition: None, keys: Some(&keys) }
-                    .is_unsearchable()
-            }
-            None => {
-                dataflow_erasure::is_unsearchable(compiled.dataflow.as_ref()?, stream.id, &keys)
-            }
-        };
-        columns.extend(is_refused.then_some(field.name().as_str()));
+        if !is_refused(&KeyPart::Column(field.name().clone()), data_type) {
+            continue;
+        }
+
+        // If a field that the view does not read can be erased, it takes the documents apart.
+        let at = |path: Vec<String>| KeyPart::Field(field.name().clone(), path);
+        let hides = |part: &KeyPart| is_refused(part, &DataType::Utf8);
+        if paths.is_empty() || data_type.is_integer() || hides(&at(vec![String::new()])) {
+            columns.push(field.name().clone());
+        } else {
+            columns.extend(paths.iter().cloned().map(at).filter(hides).map(|it| it.to_string()));
+        }
     }
     (!columns.is_empty()).then(|| {
         format!(

@@ -22,7 +22,8 @@ use arrow::array::ArrayRef;
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 
-use super::erasure::{Condition, NamedKeys, broken, columns_read};
+use super::erasure::{Condition, broken, columns_read};
+use super::named_keys::{KeyPart, NamedKeys, document_of};
 use super::unsearchable::{narrowed, parts_notice, skip};
 use crate::context::Context;
 
@@ -36,7 +37,7 @@ pub(super) struct Effect {
     pub counts: bool,
     pub notices: Vec<String>,
     /// The columns of the condition that stay in some state, because that lacks the others.
-    kept: BTreeSet<String>,
+    kept: BTreeSet<KeyPart>,
 }
 
 /// The reason for which there is no [`Effect`].
@@ -52,7 +53,7 @@ struct Arguments<'a> {
     spelled: BTreeMap<(u16, u16), Spelled<'a>>,
     embedded: BTreeMap<(u16, u16), Embedding>,
     /// See [`Effect::kept`].
-    kept: BTreeSet<String>,
+    kept: BTreeSet<KeyPart>,
 }
 
 /// One fold, and the statement that it must follow.
@@ -74,9 +75,9 @@ enum Holding<'a> {
     Unknown,
 }
 
-/// One column of the condition, as an expression has it.
+/// One part of the key, as an expression has it.
 struct Spelled<'a> {
-    column: &'a str,
+    part: &'a KeyPart,
     values: &'a ArrayRef,
     spelling: Option<Arc<dyn Evaluate>>,
     is_total: bool,
@@ -102,7 +103,8 @@ impl<'a> Planner<'a> {
                 let need = match self.keys {
                     Some(_) => "it does not store them in a recognizable form",
                     None => {
-                        "that needs a condition with = or IN, on columns or one JSON field (->>)"
+                        "that needs a condition with = or IN, on columns or on fields (->>) of \
+                         one JSON column"
                     }
                 };
                 let obstacle = format!(
@@ -127,16 +129,15 @@ impl<'a> Planner<'a> {
 
     fn effect(&self) -> Result<Effect, Failure> {
         // A part of a key, such as the tenant of a customer, belongs to others too.
-        let columns = self.keys.into_iter().flat_map(|keys| keys.keys().map(String::as_str));
-        let (read, unread): (Vec<&str>, Vec<&str>) =
-            columns.partition(|name| self.fold.input.index_of(name).is_ok());
+        let (read, unread): (Vec<&KeyPart>, Vec<&KeyPart>) =
+            self.parts().partition(|part| self.fold.input.index_of(part.column()).is_ok());
         if !read.is_empty() && !unread.is_empty() {
             let part = format!(
                 "view \"{}\" does not read {}, so it keeps its values of {}; a condition on those \
                  alone erases them",
                 self.name,
-                unread.join(", "),
-                read.join(", ")
+                list(unread.iter().map(ToString::to_string)),
+                list(read.iter().map(ToString::to_string))
             );
             let notices = vec![part, self.counting_notice()];
             return Ok(Effect { counts: true, notices, ..Effect::default() });
@@ -155,9 +156,8 @@ impl<'a> Planner<'a> {
                 Holding::Key(_) | Holding::Unknown => has_unknown = true,
             }
         }
-        let columns = self.keys.into_iter().flat_map(|keys| keys.keys().map(String::as_str));
-        let is_missing = |column: &&str| groups.values().all(|key| key.column != *column);
-        let missing = Vec::from_iter(columns.filter(is_missing));
+        let is_missing = |part: &&KeyPart| groups.values().all(|key| key.part != *part);
+        let missing = Vec::from_iter(self.parts().filter(is_missing));
         let loses_groups = !groups.is_empty() && missing.is_empty();
         let is_total = groups.values().all(|key| key.is_total);
 
@@ -175,7 +175,7 @@ impl<'a> Planner<'a> {
         let Arguments { spelled: arguments, embedded, mut kept } =
             if counts { self.arguments(&missing)? } else { Arguments::default() };
         if !loses_groups && arguments.is_empty() {
-            kept.extend(std::mem::take(&mut groups).values().map(|key| key.column.to_owned()));
+            kept.extend(std::mem::take(&mut groups).values().map(|key| key.part.clone()));
         }
         let is_uncertain = !is_total && usize::from(loses_groups) < groups.len();
         if counts && (has_unknown || is_uncertain) {
@@ -249,7 +249,8 @@ impl<'a> Planner<'a> {
     }
 
     fn embedding(&self, expression: &dyn Evaluate) -> Option<Embedding> {
-        let columns = self.keys?.keys().map(|name| self.fold.input.index_of(name).ok());
+        let keys = self.keys.filter(|keys| document_of(keys).is_none())?;
+        let columns = keys.keys().map(|part| self.fold.input.index_of(part.column()).ok());
         Embedding::new(expression, &self.fold.input, &columns.collect::<Option<Vec<usize>>>()?)
     }
 
@@ -259,34 +260,40 @@ impl<'a> Planner<'a> {
             if !expression.reads(index) || !self.may_read(field.name()) {
                 continue;
             }
-            let named = self.keys.and_then(|keys| keys.get_key_value(field.name()));
-            let Some((column, values)) = named else { return Holding::Unknown };
-            let path = self.condition.map_or(&[][..], |condition| &condition.path);
-            let derivation = match path {
-                [] => Some(expression.derivation(index)),
-                _ => expression.field_derivation(index, path),
-            };
-            let Some(derivation) = derivation else { return Holding::Unknown };
-            match derivation {
-                Derivation::Identity { spelling, is_total } => {
-                    holding = Holding::Key(Spelled { column, values, spelling, is_total });
+            let Some(keys) = self.keys else { return Holding::Unknown };
+            for (part, values) in keys.iter().filter(|it| it.0.column() == field.name().as_str()) {
+                let derivation = match part.path() {
+                    Some(path) => expression.field_derivation(index, path),
+                    None => Some(expression.derivation(index)),
+                };
+                let Some(derivation) = derivation else { return Holding::Unknown };
+                match derivation {
+                    Derivation::Identity { spelling, is_total } => {
+                        holding = Holding::Key(Spelled { part, values, spelling, is_total });
+                    }
+                    other if other.is_anonymous(is_measurement(data_type)) => {}
+                    _ => {
+                        let embedding = self.embedding(expression);
+                        return embedding.map_or(Holding::Unknown, Holding::Embedded);
+                    }
                 }
-                other if other.is_anonymous(is_measurement(data_type)) => {}
-                _ if !path.is_empty() => return Holding::Unknown,
-                _ => return self.embedding(expression).map_or(Holding::Unknown, Holding::Embedded),
             }
         }
         holding
     }
 
+    fn parts(&self) -> impl Iterator<Item = &'a KeyPart> {
+        self.keys.into_iter().flat_map(NamedKeys::keys)
+    }
+
     fn may_read(&self, column: &str) -> bool {
         self.condition.is_none_or(|condition| condition.columns.contains(column))
-            && self.keys.is_none_or(|keys| keys.contains_key(column))
+            && self.keys.is_none_or(|keys| keys.keys().any(|part| part.column() == column))
     }
 
     /// Returns the arguments whose values the state has, given the columns of the condition that
     /// are `missing` from the grouping keys.
-    fn arguments(&self, missing: &[&str]) -> Result<Arguments<'a>, Failure> {
+    fn arguments(&self, missing: &[&KeyPart]) -> Result<Arguments<'a>, Failure> {
         let mut found = Arguments::default();
         let aggregates = self.fold.aggregates.iter().zip(0..=u16::MAX);
         for (column, aggregate) in aggregates.filter(|(column, _)| keeps_arguments(column)) {
@@ -301,11 +308,11 @@ impl<'a> Planner<'a> {
                 }
                 match self.holding(&**expression, data_type) {
                     Holding::Nothing => {}
-                    Holding::Key(key) if lists_values && missing == [key.column] => {
+                    Holding::Key(key) if lists_values && missing == [key.part] => {
                         found.spelled.insert((aggregate, argument), key);
                     }
-                    Holding::Key(key) if missing.iter().any(|it| *it != key.column) => {
-                        found.kept.insert(key.column.to_owned());
+                    Holding::Key(key) if missing.iter().any(|it| *it != key.part) => {
+                        found.kept.insert(key.part.clone());
                     }
                     Holding::Embedded(embedding) if lists_values && !missing.is_empty() => {
                         found.embedded.insert((aggregate, argument), embedding);
@@ -365,22 +372,38 @@ impl<'a> Planner<'a> {
         let keys = list(fold.groups.iter().flat_map(|key| columns_read(fold, &*key.expression)));
         let groups = fold.groups.iter().enumerate();
         let groups = groups.filter(|(index, _)| fold.window.is_none_or(|it| it.group != *index));
-        let found = list(groups.filter_map(|(_, key)| self.identified(&*key.expression)));
+        let found =
+            list(groups.filter_map(
+                |(_, key)| match self.holding(&*key.expression, &key.data_type) {
+                    Holding::Key(own) => Some(own.part.to_string()),
+                    _ => self.identified(&*key.expression),
+                },
+            ));
         if !keys.is_empty() {
             notice += &format!(". Its keys ({keys}) stay; {}", remedy(&found));
         }
 
         let kept = fold.aggregates.iter().filter(|it| may_keep_names(it) && !shows_key(it));
-        let kept = Vec::from_iter(kept.flat_map(|column| &column.arguments));
-        let values = kept.iter().flat_map(|it| columns_read(fold, &***it));
-        let has_path = self.condition.is_some_and(|condition| !condition.path.is_empty());
-        let values = list(values.filter(|column| has_path || !self.may_read(column)));
-        let found = list(kept.iter().filter_map(|it| self.identified(&***it)));
+        let kept = Vec::from_iter(kept.flat_map(|it| it.arguments.iter().zip(&it.call.arguments)));
+        let values = list(kept.iter().flat_map(|it| self.other_values(&**it.0, it.1)));
+        let found = list(kept.iter().filter_map(|it| self.identified(&**it.0)));
         if !values.is_empty() {
             notice +=
                 &format!(". The values in its aggregates ({values}) stay; {}", remedy(&found));
         }
         notice
+    }
+
+    /// Returns the columns of which an argument may have something else than the key.
+    fn other_values(&self, argument: &dyn Evaluate, data_type: &DataType) -> BTreeSet<String> {
+        let is_only_key = match self.holding(argument, data_type) {
+            Holding::Key(key) => key.is_total || key.spelling.is_none_or(|it| it.is_injective()),
+            _ => false,
+        };
+        let document = self.keys.and_then(document_of).filter(|_| !is_only_key);
+        let mut columns = columns_read(self.fold, argument);
+        columns.retain(|column| document == Some(column.as_str()) || !self.may_read(column));
+        columns
     }
 
     /// Returns the column that an expression identifies, unless the condition reads it.

@@ -18,6 +18,7 @@ pub mod history;
 mod layers;
 mod maintenance;
 mod measures;
+mod named_keys;
 mod new_columns;
 mod readers;
 pub(crate) mod shards;

@@ -11,7 +11,8 @@ use arrow::array::{ArrayRef, Scalar};
 use arrow::compute::kernels::cmp::eq;
 use arrow::compute::{cast, filter};
 
-use super::erasure::{NamedKeys, refusal};
+use super::erasure::refusal;
+use super::named_keys::{KeyPart, NamedKeys};
 use crate::context::Context;
 
 /// Returns the notice for a view that the session skips, or else the refusal. `obstacle` completes
@@ -31,16 +32,17 @@ pub(super) fn skip(context: &Context, name: &str, obstacle: &str) -> Result<Stri
     Err(refusal(name, &cause))
 }
 
-/// Returns the keys that pass the filter of a view, in the `kept` columns alone. Returns `None`
+/// Returns the keys that pass the filter of a view, in the `kept` parts alone. Returns `None`
 /// unless the filter allows only one `fixed` value in each other column.
 pub(super) fn narrowed(
     keys: &NamedKeys,
-    kept: &BTreeSet<String>,
+    kept: &BTreeSet<KeyPart>,
     fixed: impl Fn(&str) -> Option<ArrayRef>,
 ) -> Option<NamedKeys> {
     let mut narrowed = keys.clone();
-    for name in keys.keys().filter(|name| !kept.contains(*name)) {
-        let values = narrowed.remove(name)?;
+    for part in keys.keys().filter(|part| !kept.contains(*part)) {
+        let KeyPart::Column(name) = part else { return None };
+        let values = narrowed.remove(part)?;
         let value = cast(&fixed(name).filter(|it| it.len() == 1)?, values.data_type()).ok()?;
         let passes = eq(&values, &Scalar::new(value)).ok()?;
         for others in narrowed.values_mut() {
@@ -51,8 +53,8 @@ pub(super) fn narrowed(
 }
 
 /// Returns the notice for a view that keeps these parts of the key, if there are any.
-pub(super) fn parts_notice(name: &str, kept: &BTreeSet<String>) -> Option<String> {
-    let columns = Vec::from_iter(kept.iter().map(String::as_str)).join(", ");
+pub(super) fn parts_notice(name: &str, kept: &BTreeSet<KeyPart>) -> Option<String> {
+    let columns = Vec::from_iter(kept.iter().map(ToString::to_string)).join(", ");
     (!kept.is_empty()).then(|| {
         format!(
             "view \"{name}\" keeps its values of {columns} where it stores them without the other \

@@ -14,8 +14,8 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::Tree;
 use alluvium_views::fingerprint::hash;
 use alluvium_views::fold::{
-    AggregateColumn, Component, Definition, Derivation, Evaluate, EvaluateError, GroupBy, Window,
-    WindowKind,
+    AggregateColumn, Component, Definition, Derivation, Evaluate, EvaluateError, GroupBy,
+    OverFields, Window, WindowKind,
 };
 use arrow::array::{ArrayRef, RecordBatch, new_empty_array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -35,9 +35,11 @@ use datafusion::physical_expr::{PhysicalExpr, expressions};
 use super::aggregate_calls::{Call, added_call_of, call_of, grouping_sets_refusal};
 use super::flatten::flatten;
 use crate::views::components::components;
-use crate::views::derivation::{choices, derivation, is_injective, json_column};
+use crate::views::derivation::{
+    choices, derivation, is_injective, is_text_cast, json_column, unmasked,
+};
 use crate::views::evaluate_error;
-use crate::views::json_fields::{field_values, over_field};
+use crate::views::json_fields::{field_paths, over_field, over_fields};
 use crate::views::placeholder::stream_of;
 use crate::views::validation;
 
@@ -118,8 +120,20 @@ impl Evaluate for Physical {
         Some(Physical(over_field(&self.0, column, path)?).derivation(0))
     }
 
-    fn field_values(&self) -> Option<(Vec<String>, Vec<String>)> {
-        field_values(&self.0).filter(|_| collect_columns(&self.0).len() == 1)
+    fn field_paths(&self) -> Vec<Vec<String>> {
+        field_paths(&self.0)
+    }
+
+    fn over_fields(&self, width: usize) -> Option<OverFields> {
+        over_fields(&self.0, width, |expr| Arc::new(Physical(expr)))
+    }
+
+    fn unmasked(&self) -> Option<Arc<dyn Evaluate>> {
+        Some(Arc::new(Physical(unmasked(&self.0)?)))
+    }
+
+    fn is_text_cast(&self) -> bool {
+        is_text_cast(&self.0)
     }
 
     fn is_injective(&self) -> bool {
