@@ -76,6 +76,7 @@ mod tools;
 mod traces;
 mod transactions;
 mod tutorial;
+mod upgrades;
 mod view_history;
 mod view_isolation;
 mod view_replacement;

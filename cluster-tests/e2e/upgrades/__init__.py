@@ -1,0 +1,1 @@
+"""Upgrades from the last release. `ALLUVIUM_OLD_BIN` names its binary."""

@@ -1,0 +1,66 @@
+"""Three nodes are upgraded in turn, each once `/readyz` of the last has succeeded."""
+
+import unittest
+from functools import partial
+
+from clients.reference_server import free_port
+from federation.servers import Postgres, allow, until, until_redundant
+from transactions.cluster import started
+
+from . import stuck
+from .application import Application
+from .release import OLD_BINARY, released_node, stop_for_upgrade, until_upgraded
+
+BACKLOG_ROWS = 20_000
+BACKLOG_SCHEMA = """
+CREATE TABLE items (id BIGINT PRIMARY KEY, name TEXT) WITH (partitions = 1);
+CREATE MATERIALIZED VIEW names AS SELECT name, count(*) AS n FROM items GROUP BY name;
+SELECT count(*) FROM names
+"""
+
+
+class Rolling(unittest.TestCase):
+    def test_no_request_of_an_application_fails(self):
+        shop = self.enterContext(Postgres())
+        brokers = [f"127.0.0.1:{free_port()}" for _ in range(3)]
+        nodes = [released_node(allow(shop), f"--kafka-listen={broker}") for broker in brokers]
+        self.enterContext(started(nodes))
+        application = Application([f"127.0.0.1:{node.port}" for node in nodes], brokers, shop)
+        application.create()
+
+        with application.running():
+            for node in nodes:
+                application.await_progress()
+                until_redundant(nodes)
+                stop_for_upgrade(node)
+                node.start()
+                until(partial(node.get, "/readyz"))
+            until_upgraded(nodes)
+            application.await_progress()
+
+    def test_a_node_is_ready_only_once_its_tables_and_views_have_healed_and_caught_up(self):
+        nodes = [released_node(*stuck.FLAGS) for _ in range(3)]
+        self.enterContext(started(nodes))
+        nodes[0].sql(BACKLOG_SCHEMA)
+        stuck.create(nodes[0])
+        if OLD_BINARY:
+            for node in nodes:
+                stuck.assert_stuck(node)
+
+        for number, node in enumerate(nodes):
+            until_redundant(nodes)
+            stop_for_upgrade(node)
+            end = (number + 1) * BACKLOG_ROWS
+            ids = f"generate_series({end - BACKLOG_ROWS + 1}, {end}) g (i)"
+            nodes[number - 1].sql(f"INSERT INTO items SELECT i, md5(i::TEXT) FROM {ids}")
+            node.start()
+            until(partial(node.get, "/readyz"))
+
+            # Unlike a read of a view, this table does not wait for the node's own copies.
+            copies = "SELECT view, state, next_offset, lag_events FROM system.views"
+            found = node.sql(copies)
+            self.assertIn(("names", "serving", end, 0), found)
+            self.assertEqual({(state, lag) for _, state, _, lag in found}, {("serving", 0)}, found)
+            for query, rows in stuck.RESULTS.items():
+                self.assertEqual(node.sql(query), rows, query)
+        until_upgraded(nodes)
