@@ -1,11 +1,7 @@
-"""Transfers balance through three layers of views, on nodes that fail or are upgraded.
-
-`ALLUVIUM_OLD_BIN` names a released binary. Without it, the nodes hold that one's cluster version.
-"""
+"""Transfers balance through three layers of views, on nodes that fail or are upgraded."""
 
 import os
 import random
-import signal
 import time
 import unittest
 from collections import Counter
@@ -17,12 +13,11 @@ import psycopg
 from federation.servers import Node, Postgres, allow, once_available, until, until_redundant
 from transactions.cluster import Network, killed, started
 from transactions.sessions import repeating
+from upgrades.release import released_node, stop_for_upgrade
 
 from .follower import Follower
 
 ROUNDS = 3 if os.environ.get("E2E_FULL") else 1
-OLD_BINARY = os.environ.get("ALLUVIUM_OLD_BIN", "")
-HOLD = "--hold-cluster-version=10"
 
 SCHEMA = """
 CREATE TABLE accounts (id INT PRIMARY KEY, balance BIGINT) WITH (partitions = 3);
@@ -98,8 +93,7 @@ class Faults(unittest.TestCase):
     def test_views_subscribers_and_sinks_outlive_an_upgrade(self):
         postgres = self.enterContext(Postgres())
         postgres.sql("CREATE TABLE copy (branch INT PRIMARY KEY, balance BIGINT, amount BIGINT)")
-        flags = [allow(postgres), *([] if OLD_BINARY else [HOLD])]
-        nodes = [Node(f"--name=n{number}", *flags, binary=OLD_BINARY) for number in range(3)]
+        nodes = [released_node(f"--name=n{number}", allow(postgres)) for number in range(3)]
         self.create(nodes)
         nodes[0].sql(postgres.server("app"))
         nodes[0].sql("IMPORT FOREIGN SCHEMA public FROM SERVER app INTO public")
@@ -120,9 +114,7 @@ class Faults(unittest.TestCase):
 
         for node in nodes:
             transfer_and_compare(node)
-            node.kill(signal.SIGTERM)
-            node.binary = os.path.abspath(os.environ["ALLUVIUM_BIN"])
-            node.flags = [flag for flag in node.flags if flag != HOLD]
+            stop_for_upgrade(node)
             node.start()
             until_redundant(nodes)
 

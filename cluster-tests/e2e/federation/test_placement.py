@@ -1,13 +1,13 @@
 """Sources and sinks are spread over the live nodes, and move with the node that comes or goes."""
 
 from transactions.cluster import killed
+from upgrades.release import HOLD
 
 from .case import Case
 from .receiver import Receiver
 from .servers import Node, allow, once_available, until
 
 SINKS = 24
-HOLD = "--hold-cluster-version=10"
 
 
 class Placement(Case):

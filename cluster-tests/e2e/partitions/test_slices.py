@@ -1,7 +1,5 @@
 """The rows of a table are only with the replicas of their partition, and every node serves them."""
 
-import os
-import signal
 import time
 from contextlib import suppress
 from functools import partial
@@ -11,11 +9,10 @@ import psycopg
 from changes.follower import Follower, files_with
 from federation.servers import once_available, until, until_redundant
 from transactions.sessions import repeating
+from upgrades.release import HOLD, OLD_BINARY, stop_for_upgrade
 
 from .case import IS_FULL, TOTAL, Case, metric, transfer
 
-OLD_BINARY = os.environ.get("ALLUVIUM_OLD_BIN", "")
-HOLD = "--hold-cluster-version=10"
 BRANCHES = "SELECT branch, sum(balance)::BIGINT AS balance FROM accounts GROUP BY 1"
 
 
@@ -142,9 +139,7 @@ class Moves(Case):
         self.create_accounts(300, "partitions = 3, replicas = 1")
         self.sql(f"CREATE MATERIALIZED VIEW branches AS {BRANCHES}")
         for node in self.nodes:
-            node.kill(signal.SIGTERM)
-            node.binary = os.environ["ALLUVIUM_BIN"]
-            node.flags = [flag for flag in node.flags if flag != HOLD]
+            stop_for_upgrade(node)
             node.start()
         once_available(partial(self.sql, TOTAL))
         with repeating(lambda: self.assertEqual(self.sql(TOTAL), [(300, 0)])):

@@ -2,7 +2,6 @@
 
 import os
 import random
-import signal
 import time
 import unittest
 from contextlib import contextmanager, suppress
@@ -12,13 +11,12 @@ from changes.follower import Follower
 from federation.servers import Node, until, until_redundant
 from transactions.cluster import started
 from transactions.sessions import repeating
+from upgrades.release import HOLD, OLD_BINARY, stop_for_upgrade
 
 from .counters import await_shards, copies, explained
 
 IS_FULL = "E2E_FULL" in os.environ
 ACCOUNTS = 200_000 if IS_FULL else 10_000
-HOLD = "--hold-cluster-version=10"
-OLD_BINARY = os.environ.get("ALLUVIUM_OLD_BIN", "")
 
 QUERY = """SELECT city, sum(balance)::BIGINT AS balance, sum(version)::BIGINT AS versions
     FROM accounts JOIN owners USING (owner) GROUP BY city"""
@@ -105,9 +103,7 @@ class Moves(unittest.TestCase):
         self.assertEqual([row[5] for row in self.sql("AUDIT VIEW v")], ["equal"] * 4)
 
     def upgrade(self, node):
-        node.kill(signal.SIGTERM)
-        node.binary = os.environ["ALLUVIUM_BIN"]
-        node.flags = [flag for flag in node.flags if flag != HOLD]
+        stop_for_upgrade(node)
         node.start()
         until_redundant(self.nodes)
 

@@ -1,24 +1,18 @@
-"""A cluster without transactions gets them node by node, under load.
-
-`ALLUVIUM_OLD_BIN` names a released binary. Without it, the nodes hold that one's cluster version.
-"""
+"""A cluster without transactions gets them node by node, under load."""
 
 import itertools
-import os
-import signal
 import time
 import unittest
 from collections import Counter
 from functools import partial
 
 import psycopg
-from federation.servers import Node, until, until_redundant
+from federation.servers import until, until_redundant
+from upgrades.release import released_node, stop_for_upgrade, until_upgraded
 
 from .cluster import started
 from .sessions import repeating
 
-OLD_BINARY = os.environ.get("ALLUVIUM_OLD_BIN", "")
-HOLD = "--hold-cluster-version=10"
 #: Each write leaves its number, so that one with an unknown outcome hides no lost or doubled one.
 WRITES = {
     "t": "UPDATE t SET n = n + 1, trail = trail || ' {0}' WHERE id = {0} % 2",
@@ -48,7 +42,7 @@ class Upgrade(unittest.TestCase):
         until(probe)
 
     def test_no_write_is_lost_or_doubled(self):
-        nodes = [Node(binary=OLD_BINARY) if OLD_BINARY else Node(HOLD) for _ in range(3)]
+        nodes = [released_node() for _ in range(3)]
         first = self.enterContext(started(nodes))[0]
         first.sql("""CREATE STREAM s (number BIGINT) WITH (partitions = 3);
             CREATE TABLE t (id BIGINT PRIMARY KEY, n BIGINT, trail TEXT) WITH (partitions = 3);
@@ -62,13 +56,10 @@ class Upgrade(unittest.TestCase):
         with repeating(*(partial(self.write, *writer) for writer in self.acknowledged)):
             for node in nodes:
                 self.await_writes()
-                node.kill(signal.SIGTERM)
-                node.binary = os.path.abspath(os.environ["ALLUVIUM_BIN"])
-                node.flags = [flag for flag in node.flags if flag != HOLD]
+                stop_for_upgrade(node)
                 node.start()
                 until_redundant(nodes)
-            upgraded = "SELECT min(cluster_version) > 10 FROM system.nodes"
-            until(lambda: all(node.sql(upgraded) == [(True,)] for node in nodes))
+            until_upgraded(nodes)
             self.await_writes()
 
         trails = " ".join(trail for [trail] in first.sql("SELECT trail FROM t"))
