@@ -113,6 +113,13 @@ pub(crate) fn unmasked(expr: &Expr) -> Option<Expr> {
     Some(Arc::clone(result))
 }
 
+/// See [`Evaluate::mask`].
+pub(crate) fn mask(expr: &Expr) -> Option<Expr> {
+    let case = expr.downcast_ref::<CaseExpr>().filter(|case| case.expr().is_none())?;
+    let [(condition, result)] = case.when_then_expr() else { return None };
+    Arc::ptr_eq(result, &unmasked(expr)?).then(|| Arc::clone(condition))
+}
+
 /// See [`Evaluate::choices`].
 pub(crate) fn choices(expr: &Expr) -> Option<Vec<usize>> {
     let results = match expr.downcast_ref::<CaseExpr>() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::datatypes::Schema;
+use arrow::datatypes::{DataType, Schema};
 
 use super::erasure_mentions::{Origin, Share};
 use crate::fold::{Derivation, Embedding, Evaluate};
@@ -14,6 +14,9 @@ pub(super) const WIDE_FORM: usize = 1;
 /// The form of a JSON document whose fields are parts of the key. Such an erasure is not widened.
 pub(super) const DOCUMENT_FORM: usize = 1;
 
+/// Stands for the part in an [embedded](Form::Embedded) form, which has all of them.
+const ALL_PARTS: usize = usize::MAX;
+
 /// What one column has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Value {
@@ -21,7 +24,7 @@ pub(super) enum Value {
     Other,
     /// The [tag](super::erasure_tags) of a union.
     Tag,
-    /// One column of the key. A document has all fields, and any later form has all parts.
+    /// One column of the key. A document has all fields, and an embedded form has all parts.
     Key {
         part: usize,
         /// See [`super::erasure_keys`].
@@ -83,6 +86,14 @@ pub(super) struct Finder {
 pub(super) enum Form {
     /// An earlier form, and the expression that converts it.
     Spelled(usize, Arc<dyn Evaluate>),
+    /// A key of several parts, one of which is spelled. The others are in the first form.
+    SpelledPart {
+        part: usize,
+        /// The form that `spelling` converts, and the type in which it reads that.
+        earlier: usize,
+        input: DataType,
+        spelling: Arc<dyn Evaluate>,
+    },
     /// A value that has the key among its components.
     Embedded(Embedding),
     /// A JSON document that has the first parts of the key at these paths.
@@ -218,34 +229,31 @@ impl Trace {
         self.with(values.map(|value| if is_mixed { value.in_some_rows() } else { value }))
     }
 
-    /// Returns the parts of the key that the rows have in their first form or in a document.
-    pub fn plain_parts(&self) -> BTreeSet<usize> {
+    /// Returns the part of the key that a value has by itself, in any spelling.
+    pub fn part_in(&self, value: Value) -> Option<usize> {
+        let Value::Key { part, form, .. } = value.in_some_rows() else { return None };
+        (part != ALL_PARTS && !self.is_document(form)).then_some(part)
+    }
+
+    /// Returns the parts of the key that the rows have by themselves or in a document.
+    pub fn present_parts(&self) -> BTreeSet<usize> {
         let mut parts = BTreeSet::new();
         for value in &self.columns {
-            match value.in_some_rows() {
-                Value::Key { part, form: 0, .. } => parts.extend([part]),
+            match *value {
                 Value::Key { form, .. } if self.is_document(form) => parts.extend(0..self.fields),
-                _ => {}
+                other => parts.extend(self.part_in(other)),
             }
         }
         parts
     }
 
-    /// Returns the parts that a row may have while another is [masked](Value::Masked).
-    pub fn lone_parts(&self) -> Vec<usize> {
-        let is_masked = |part: usize| self.columns.contains(&Value::Masked(part));
-        let is_lone = |part: &usize| (0..self.parts).any(|it| it != *part && is_masked(it));
-        (0..self.parts).filter(is_lone).collect()
-    }
-
     /// Returns those parts, if some are missing and nothing else reveals the key. Such a part, as
     /// the tenant of a customer, belongs to other keys too.
     pub fn partial_key(&self) -> Option<BTreeSet<usize>> {
-        let is_plain = self.own_values().all(|value| match value.in_some_rows() {
-            Value::Key { form, .. } => self.is_plain(form),
-            _ => false,
-        });
-        Some(self.plain_parts()).filter(|parts| is_plain && (1..self.parts).contains(&parts.len()))
+        let has_more = self
+            .own_values()
+            .any(|value| matches!(value, Value::Key { part: ALL_PARTS, .. } | Value::Computed));
+        Some(self.present_parts()).filter(|it| !has_more && (1..self.parts).contains(&it.len()))
     }
 
     /// Returns the columns with the first complete form of the key, unless they would miss a row
@@ -271,10 +279,12 @@ impl Trace {
     /// Returns the columns with one form, if they have all parts. A document is listed for each
     /// of its fields, before the plain columns with the other parts.
     fn finder_by(&self, form: usize) -> Option<Finder> {
-        let width = if self.is_plain(form) { self.parts } else { 1 };
+        let own = self.part_with(form)?;
+        let width = if own == ALL_PARTS { 1 } else { self.parts };
         let parts = Vec::from_iter((0..width).map(|part| {
-            let is_column = form == 0 || (self.is_document(form) && self.fields <= part);
-            if is_column { self.columns_with(part, 0) } else { self.columns_with(0, form) }
+            let is_field = self.is_document(form) && part < self.fields;
+            let has_form = width == 1 || part == own || is_field;
+            if has_form { self.columns_with(own, form) } else { self.columns_with(part, 0) }
         }));
         let count = parts.iter().map(Vec::len).min().filter(|count| *count != 0)?;
         let copy = |number: usize| Vec::from_iter(parts.iter().map(|columns| columns[number]));
@@ -309,6 +319,14 @@ impl Trace {
         is_complete.then_some(Finder { copies, form: 0, is_total: false, tag: None })
     }
 
+    /// Returns the part in the first column with a form.
+    fn part_with(&self, form: usize) -> Option<usize> {
+        self.columns.iter().find_map(|value| match *value {
+            Value::Key { part, form: own, .. } if own == form => Some(part),
+            _ => None,
+        })
+    }
+
     fn columns_with(&self, part: usize, form: usize) -> Vec<usize> {
         let keys = [true, false].map(|is_total| Value::Key { part, form, is_total });
         (0..self.columns.len()).filter(|column| keys.contains(&self.columns[*column])).collect()
@@ -330,7 +348,9 @@ impl Trace {
 
     /// Returns the trace after rows were removed by one form. Another form would select others.
     pub fn found_by(&self, finder: &Finder) -> Trace {
+        let spelled = self.part_with(finder.form).filter(|_| !self.is_plain(finder.form));
         self.with(self.columns.iter().map(|value| match value {
+            Value::Masked(part) if Some(*part) == spelled => Value::Computed,
             Value::Key { form: 0, .. } if 1 < self.parts => *value,
             Value::Key { form, .. } if !self.are_alike(*form, finder.form) => Value::Computed,
             other => *other,
@@ -342,7 +362,9 @@ impl Trace {
     pub fn with_exact_forms(&self, before: &Trace, forms: &[Form]) -> Trace {
         let is_plain = before.finder().is_some_and(|finder| self.is_plain(finder.form));
         let is_exact = |form: usize| match &forms[form - 1] {
-            Form::Spelled(of, spelling) => *of == 0 && spelling.is_injective(),
+            Form::Spelled(of, spelling) | Form::SpelledPart { earlier: of, spelling, .. } => {
+                *of == 0 && spelling.is_injective()
+            }
             Form::Embedded(embedding) => embedding.is_exact(),
             Form::Document(_) => true,
         };
@@ -370,16 +392,17 @@ impl Trace {
         }
 
         let read = read.into_iter().filter(|it| self.columns[*it] != Value::Other);
-        let operands = Vec::from_iter(read.flat_map(|it| self.operands(expression, it, forms)));
+        let operands =
+            Vec::from_iter(read.flat_map(|it| self.operands(expression, input, it, forms)));
         let mut values = Vec::new();
-        for (value, derivation) in operands {
+        for (value, data_type, derivation) in operands {
             values.push(match (value, derivation) {
                 _ if expression.is_trivial() => return value,
                 (_, Derivation::Identity { spelling: None, is_total: true }) => value,
                 (_, Derivation::Identity { spelling: None, .. }) => value.in_some_rows(),
-                (_, Derivation::Identity { spelling: Some(spelling), is_total }) => {
-                    self.spelled(value, spelling, is_total, forms).unwrap_or(value.obscured())
-                }
+                (_, Derivation::Identity { spelling: Some(spelling), is_total }) => self
+                    .spelled(value, data_type, spelling, is_total, forms)
+                    .unwrap_or(value.obscured()),
                 (_, derivation) if !derivation.is_anonymous(is_measurement) => value.obscured(),
                 // A part of a composed value may be the whole key.
                 _ if embedding_of(value, forms)
@@ -398,14 +421,15 @@ impl Trace {
         Value::combined(&values)
     }
 
-    /// Returns what an expression reads of a column, and what it keeps of that. Of a document that
-    /// it does not copy, that is each field of the key.
+    /// Returns what an expression reads of a column, its type, and what it keeps of that. Of a
+    /// document that it does not copy, that is each field of the key.
     fn operands(
         &self,
         expression: &dyn Evaluate,
+        input: &Schema,
         column: usize,
         forms: &[Form],
-    ) -> Vec<(Value, Derivation)> {
+    ) -> Vec<(Value, DataType, Derivation)> {
         let (value, derivation) = (self.columns[column], expression.derivation(column));
         if let Value::Key { form: DOCUMENT_FORM, is_total, .. } = value.owned()
             && let Form::Document(paths) = &forms[DOCUMENT_FORM - 1]
@@ -413,14 +437,15 @@ impl Trace {
         {
             let fields = paths.iter().enumerate().map(|(part, path)| {
                 let key = Value::Key { part, form: 0, is_total };
+                let key = value.origin().map_or(key, |origin| key.shared_by(origin));
                 match expression.field_derivation(column, path) {
-                    Some(own) => (value.origin().map_or(key, |origin| key.shared_by(origin)), own),
-                    None => (value.obscured(), Derivation::Unknown),
+                    Some(own) => (key, DataType::Utf8, own),
+                    None => (value.obscured(), DataType::Utf8, Derivation::Unknown),
                 }
             });
             return fields.collect();
         }
-        vec![(value, derivation)]
+        vec![(value, input.field(column).data_type().clone(), derivation)]
     }
 
     /// Returns the value of an expression that gives a part of the key or a null.
@@ -444,11 +469,12 @@ impl Trace {
     fn spelled(
         &self,
         value: Value,
+        input: DataType,
         spelling: Arc<dyn Evaluate>,
         is_total: bool,
         forms: &mut Forms,
     ) -> Option<Value> {
-        // A key of several parts has no spellings, but a field has one hash in all types of text.
+        // A field has one hash in all types of text, so it can stand beside a spelled part.
         if let Value::Key { part, form: 0, .. } = value.owned().in_some_rows()
             && 1 < self.parts
             && part < self.fields
@@ -459,7 +485,13 @@ impl Trace {
 
         let Value::Key { part, form, is_total: was_total } = value.owned() else { return None };
         let is_injective = spelling.is_injective();
-        let spelled = Form::Spelled(form, spelling);
+        let spelled = match self.parts {
+            1 => Form::Spelled(form, spelling),
+            _ if was_total && is_total => {
+                Form::SpelledPart { part, earlier: form, input, spelling }
+            }
+            _ => return None,
+        };
 
         // A key that is spelled alike loses its rows too, and only events can bring them back.
         let can_find = match self.flow {
@@ -471,7 +503,7 @@ impl Trace {
             Flow::Stored => is_injective,
             Flow::Retracted => false,
         };
-        if !can_find || self.parts != 1 || embedding_of(value, forms).is_some() {
+        if !can_find || embedding_of(value, forms).is_some() {
             return None;
         }
         let key =
@@ -514,7 +546,8 @@ impl Trace {
             return None;
         }
         let is_total = embedding.is_total();
-        let key = Value::Key { part: 0, form: form_of(forms, Form::Embedded(embedding)), is_total };
+        let form = form_of(forms, Form::Embedded(embedding));
+        let key = Value::Key { part: ALL_PARTS, form, is_total };
         Some(self.columns[columns[0]].origin().map_or(key, |origin| key.shared_by(origin)))
     }
 }

@@ -96,7 +96,7 @@ impl Keys {
                 }
                 return self.are_erased(&parts, 0);
             }
-            Some(Form::Spelled(..)) | None => {}
+            Some(Form::Spelled(..) | Form::SpelledPart { .. }) | None => {}
         }
         let hashes = key_hashes(key, form, self.hash)?;
         let mut found = Vec::from_iter(hashes.iter().map(|hash| self.hashes.contains(hash)));

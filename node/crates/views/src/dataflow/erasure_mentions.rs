@@ -79,7 +79,7 @@ impl Origin {
     /// Returns the origin of a function whose result has `value`, and whose group or partition
     /// has the columns `scope`.
     pub fn of_function(node: NodeId, index: usize, value: Value, scope: &Trace) -> Origin {
-        let known = scope.with(scope.columns.iter().copied().chain([value])).plain_parts();
+        let known = scope.with(scope.columns.iter().copied().chain([value])).present_parts();
         let is_scoped = 1 < scope.parts && known.len() == scope.parts;
         let kind = if is_scoped { OriginKind::ScopedFunction } else { OriginKind::Function };
         Origin { node, index, kind }
@@ -116,7 +116,7 @@ impl Trace {
                 }
                 plan.kept_parts.extend(parts);
             } else {
-                plan.kept_parts.extend(alone.lone_parts());
+                plan.kept_parts.extend(alone.lone_parts(&plan.masks));
                 mentions.push(self.mention(origin, &alone).ok_or(KEEPS_VALUES)?);
             }
         }
@@ -132,12 +132,10 @@ impl Trace {
         }));
 
         // The row supplies the other parts. If it supplied all, the key would be its own.
-        let present = alone.plain_parts();
+        let present = alone.present_parts();
         if origin.kind == OriginKind::ScopedFunction && !present.is_empty() {
             for (own, value) in alone.columns.iter_mut().zip(&self.columns) {
-                if let Value::Key { part, form: 0, .. } = value.in_some_rows()
-                    && !present.contains(&part)
-                {
+                if self.part_in(*value).is_some_and(|part| !present.contains(&part)) {
                     *own = *value;
                 }
             }
@@ -193,7 +191,11 @@ impl Trace {
             let is_needed = index == column || self.columns[index].origin().is_none();
             if is_needed { *value } else { Value::Other }
         });
-        Some(alone.with(values).finder()?.copies)
+
+        // A listing is searched by the form of its items, so no other part may be spelled.
+        let finder = alone.with(values).finder()?;
+        matches!(alone.columns[column], Value::Key { form, .. } if form == finder.form)
+            .then_some(finder.copies)
     }
 }
 

@@ -5,10 +5,12 @@ use std::slice::from_ref;
 
 use alluvium_core::lineage::KeyHash;
 use arrow::array::ArrayRef;
+use arrow::compute::cast;
 
 use super::erasure_columns::{DOCUMENT_FORM, Finder, Form, Forms};
 use super::erasure_keys::{HashKey, Keys, key_hashes};
 use super::erasure_listings::Listing;
+use super::erasure_masks::Mask;
 use super::erasure_mentions::Mention;
 use super::erasure_replay::Route;
 use super::erasure_trace::{KEEPS_VALUES, Obstacle};
@@ -46,6 +48,8 @@ pub struct ErasurePlan {
     /// The values of the [tags](super::erasure_tags).
     pub(super) tags: Vec<ArrayRef>,
     pub(super) listings: Vec<Listing>,
+    /// The conditions that hide parts of the key.
+    pub(super) masks: Vec<Mask>,
     /// The constants that functions show in the place of a key, each after its part and form.
     pub(super) defaults: Vec<(usize, usize, ArrayRef)>,
     /// The outer joins that retract rows whose matches may be freed.
@@ -139,8 +143,13 @@ pub(super) enum Guard {
     Nothing,
     /// Those with an erased key.
     Erased(Finder),
-    /// The values that the aggregates with these indexes may lack.
-    Values(BTreeMap<usize, Finder>),
+    /// What a grouping may lack.
+    Values {
+        /// The values of the aggregates with these indexes.
+        calls: BTreeMap<usize, Finder>,
+        /// The whole rows of the groups that have gone.
+        groups: Option<Finder>,
+    },
     /// Those that an input of a join shows, but does not store.
     Unstored {
         join: NodeId,
@@ -155,7 +164,7 @@ impl ErasurePlan {
     #[must_use]
     pub fn has_exact_forms(&self) -> bool {
         self.forms.iter().all(|form| match form {
-            Form::Spelled(..) => false,
+            Form::Spelled(..) | Form::SpelledPart { .. } => false,
             Form::Embedded(place) => place.is_exact(),
             Form::Document(_) => true,
         })
@@ -201,12 +210,24 @@ impl ErasurePlan {
     pub fn hashes(&self, keys: &[ArrayRef], hash: HashKey) -> Result<BTreeSet<KeyHash>, Obstacle> {
         let hashed = |key: &[ArrayRef], form| key_hashes(key, form, hash).or(Err(KEEPS_VALUES));
         let mut hashes = BTreeSet::from_iter(hashed(keys, 0)?);
-        let mut forms = vec![Vec::from_iter((0..keys[0].len()).map(|row| keys[0].slice(row, 1)))];
+
+        // Each form has a list of keys, and each of those has one value for each part.
+        let key_at = |row: usize| Vec::from_iter(keys.iter().map(|part| part.slice(row, 1)));
+        let mut forms = vec![Vec::from_iter((0..keys[0].len()).map(key_at))];
         for form in &self.forms {
-            let mut values = Vec::new();
+            let mut values: Vec<Vec<ArrayRef>> = Vec::new();
             match form {
                 Form::Spelled(earlier, spelling) => {
-                    values.extend(forms[*earlier].iter().filter_map(|it| spell(&**spelling, it)));
+                    let each = forms[*earlier].iter().filter_map(|it| spell(&**spelling, &it[0]));
+                    values.extend(each.map(|value| vec![value]));
+                }
+                Form::SpelledPart { part, earlier, input, spelling } => {
+                    for mut key in forms[*earlier].clone() {
+                        let value = cast(&key[*part], input).or(Err(KEEPS_VALUES))?;
+                        let Some(value) = spell(&**spelling, &value) else { continue };
+                        key[*part] = value;
+                        values.push(key);
+                    }
                 }
                 Form::Document(_) => {}
                 Form::Embedded(embedding) => {
@@ -215,7 +236,7 @@ impl ErasurePlan {
                 }
             }
             for value in &values {
-                hashes.extend(hashed(from_ref(value), forms.len())?);
+                hashes.extend(hashed(value.as_slice(), forms.len())?);
             }
             forms.push(values);
         }
@@ -225,7 +246,11 @@ impl ErasurePlan {
         for (part, form, default) in &self.defaults {
             let own = hashed(from_ref(default), *form)?[0];
             let found = erased.are_erased(from_ref(default), *form).or(Err(KEEPS_VALUES))?;
-            if found[0] || hashed(from_ref(&keys[*part]), 0)?.contains(&own) {
+            let mut is_key = found[0];
+            for value in forms[*form].iter().filter_map(|key| key.get(*part)) {
+                is_key |= hashed(from_ref(value), *form)?[0] == own;
+            }
+            if is_key {
                 return Err(IS_DEFAULT);
             }
         }

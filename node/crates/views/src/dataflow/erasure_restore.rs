@@ -7,6 +7,8 @@
 //! it keeps a *tally* of the copies that have come again, and takes those beyond the stored ones.
 //! The tally is in the map of subtotals, which a top N does not use, until the erasure ends.
 
+use std::collections::BTreeMap;
+
 use arrow::error::ArrowError;
 
 use super::calls::Edit;
@@ -14,8 +16,10 @@ use super::changes::Changes;
 use super::context::{Context, StepError};
 use super::deferred::Deferred;
 use super::erasure::Eraser;
+use super::erasure_columns::Finder;
 use super::erasure_plan::{Guard, Port};
 use super::graph::{Graph, NodeId, Operator};
+use super::group::Group;
 use super::state::{Copies, Space};
 use super::window::Window;
 
@@ -39,14 +43,14 @@ impl Eraser {
                 };
                 join.unstored(*side, &rows)
             }
-            Some(Guard::Values(_) | Guard::Missing) | None => Ok(rows),
+            Some(Guard::Values { .. } | Guard::Missing) | None => Ok(rows),
         }
     }
 
     /// Returns true if an operator takes rows that come again through [`Eraser::refill`].
     pub(super) fn refills(&self, node: NodeId) -> bool {
         let guard = self.plan.guards.get(&Port::Input(node, 0));
-        matches!(guard, Some(Guard::Values(_) | Guard::Missing))
+        matches!(guard, Some(Guard::Values { .. } | Guard::Missing))
     }
 
     /// Applies what an operator lacks of some rows, and returns the changes of its output.
@@ -60,18 +64,44 @@ impl Eraser {
     ) -> Result<Changes, StepError> {
         match (operator, &self.plan.guards[&Port::Input(node, 0)]) {
             (Operator::Window(window), _) => top_up(window, input, spaces, deferred, context),
-            (Operator::Group(group), Guard::Values(finders)) => {
-                let mut edits = vec![Edit::Keep; group.calls.len()];
-                for (call, finder) in finders {
-                    // One value decides an aggregate that forgets, however often it comes.
-                    let forgets = group.calls[*call].forgets();
-                    let found = self.keys.find(finder, input.rows.columns())?;
-                    edits[*call] = Edit::Add(found.into_iter().map(|it| it || forgets).collect());
+            (Operator::Group(group), Guard::Values { calls, groups: None }) => {
+                self.add_values(group, calls, input, spaces, context)
+            }
+            (Operator::Group(group), Guard::Values { calls, groups: Some(finder) }) => {
+                let gone = self.keys.select(finder, input, true)?;
+                if gone.is_empty() {
+                    return self.add_values(group, calls, input, spaces, context);
                 }
-                group.edit(input, Some(&edits), spaces, context)
+                let renewed = group.apply(&gone, spaces, context)?;
+                let others = self.keys.select(finder, input, false)?;
+                if others.is_empty() {
+                    return Ok(renewed);
+                }
+                let edited = self.add_values(group, calls, &others, spaces, context)?;
+                let schema = edited.rows.schema();
+                Ok(Changes::concat(&schema, vec![renewed, edited])?)
             }
             _ => unreachable!("no other operator is refilled"),
         }
+    }
+
+    /// Gives some aggregates the values that they lack, in groups that still count these rows.
+    fn add_values(
+        &self,
+        group: &Group,
+        calls: &BTreeMap<usize, Finder>,
+        input: &Changes,
+        spaces: &mut [Space<'_>],
+        context: &mut Context<'_>,
+    ) -> Result<Changes, StepError> {
+        let mut edits = vec![Edit::Keep; group.calls.len()];
+        for (call, finder) in calls {
+            // One value decides an aggregate that forgets, however often it comes.
+            let forgets = group.calls[*call].forgets();
+            let found = self.keys.find(finder, input.rows.columns())?;
+            edits[*call] = Edit::Add(found.into_iter().map(|it| it || forgets).collect());
+        }
+        group.edit(input, Some(&edits), spaces, context)
     }
 }
 

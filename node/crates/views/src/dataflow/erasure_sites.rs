@@ -32,9 +32,6 @@ const HAS_FORGOTTEN: Obstacle = "keeps only the best rows or values of an input 
 pub(super) const HAS_FREED: Obstacle = "frees its state by a watermark, and has computed rows of \
                                         other keys from the deleted events, so it cannot take \
                                         those back";
-const HAS_KEY_TWICE: Obstacle = "may have deleted values both in an aggregate and in the keys of \
-     only some groups, as with ROLLUP or CASE, and cannot erase them from both; such an aggregate \
-     needs a view of its own";
 const HAS_NESTED_KEY: Obstacle =
     "joins on a range and on an array or struct, so it cannot list rows";
 
@@ -77,7 +74,7 @@ impl Tracer<'_> {
         }
         let finder = rows.finder().ok_or(KEEPS_VALUES)?;
         if !finder.is_total {
-            self.plan.kept_parts.extend(rows.lone_parts());
+            self.plan.kept_parts.extend(rows.lone_parts(&self.plan.masks));
         }
         Ok(Some(finder))
     }
@@ -215,13 +212,11 @@ impl Tracer<'_> {
 
         // The groups stay. Their keys may have some columns of the erased key, such as a tenant.
         if keys.reveals() && keys.partial_key().is_none() {
-            // Some go too. Events that come again would need two guards for that.
-            if input.flow == Flow::Events {
-                return Err(if finder.is_some() { HAS_KEY_TWICE } else { KEEPS_VALUES });
-            }
+            // Those with the whole key go, as in a `ROLLUP`.
             self.site(id, 0, &keys, true)?;
         }
-        self.values(id, group, input)?;
+        let calls = self.values(id, group, input)?;
+        self.guard(Port::Input(id, 0), input, Guard::Values { calls, groups: finder });
         if !self.is_bounded[id] {
             return Ok(None);
         }
@@ -234,8 +229,13 @@ impl Tracer<'_> {
         Ok(Some(Trace { flow: Flow::Stored, ..output }))
     }
 
-    /// Adds a task for each aggregate that has the key among its values.
-    fn values(&mut self, node: NodeId, group: &Group, input: &Trace) -> Result<(), Obstacle> {
+    /// Adds a task for each aggregate that has the key among its values, and returns its finder.
+    fn values(
+        &mut self,
+        node: NodeId,
+        group: &Group,
+        input: &Trace,
+    ) -> Result<BTreeMap<usize, Finder>, Obstacle> {
         let mut finders = BTreeMap::new();
         for (index, call) in group.calls.iter().enumerate() {
             let kept = call.kept_arguments();
@@ -272,8 +272,7 @@ impl Tracer<'_> {
         } else {
             self.leave(input);
         }
-        self.guard(Port::Input(node, 0), input, Guard::Values(finders));
-        Ok(())
+        Ok(finders)
     }
 
     /// A timer stores only the rows that the time has yet to pass.

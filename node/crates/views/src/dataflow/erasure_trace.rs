@@ -29,9 +29,10 @@ pub type Obstacle = &'static str;
 pub(super) const KEEPS_VALUES: Obstacle = "may have deleted values in its state, but cannot search \
      for them: it does not store them in a recognizable form";
 const KEEPS_PARTS: Obstacle = "may have deleted values in its state, but cannot search for them: \
-     it finds a key of several columns or fields only where they are unchanged and of one event; \
-     a condition on one of them may be accepted, but erases that value whatever the others are, \
-     as for every tenant";
+     it finds a key of several columns or fields only where they are of one event, and at most \
+     one is in another spelling, such as lower case, which it has from the first place that \
+     stores it; a condition on one of them may be accepted, but erases that value whatever the \
+     others are, as for every tenant";
 const NEEDS_KEYS: Obstacle = "may have deleted values in its state, but cannot search for them: \
      that needs a condition with = or IN, on columns or on fields (->>) of one JSON column";
 
@@ -252,12 +253,14 @@ impl<'a> Tracer<'a> {
             Operator::Filter(_) | Operator::Gate(_) => input.clone(),
             Operator::Project(columns) => {
                 let schema = &self.graph.nodes[node.inputs[0]].schema;
-                input.with(columns.iter().zip(fields).map(|(it, field)| {
+                let output = input.with(columns.iter().zip(fields).map(|(it, field)| {
                     let is_measurement = is_measurement(field.data_type());
                     input.listed_as_json(&**it, &mut self.plan.listings).unwrap_or_else(|| {
                         input.value_of(&**it, schema, is_measurement, &mut self.plan.forms)
                     })
-                }))
+                }));
+                self.plan.masks.extend(self.graph.masks(node.inputs[0], columns, &output));
+                output
             }
             Operator::Unnest(unnest) => {
                 input.with(unnest.columns.iter().map(|(column, is_item)| {

@@ -64,6 +64,11 @@ pub trait Evaluate: Send + Sync + Debug {
         None
     }
 
+    /// Returns `condition`, if the expression is known to be `CASE WHEN condition THEN … END`.
+    fn mask(&self) -> Option<Arc<dyn Evaluate>> {
+        None
+    }
+
     /// Returns true if a [spelling](Derivation) is known to do nothing but cast to types of text.
     fn is_text_cast(&self) -> bool {
         false

@@ -249,6 +249,10 @@ fn effect_on(
         // A part of a key, such as the tenant of a customer, belongs to others too.
         let has_part = keys.is_some_and(|keys| key_columns(keys, schema).is_none());
         let read = if has_part { Vec::new() } else { columns_read(condition, schema) };
+        if let Some(keys) = keys.filter(|_| has_part && effect.plan.has_tasks()) {
+            let stored = keys.keys().filter(|part| stores_part(plan, source, schema, part));
+            effect.kept.extend(stored.cloned());
+        }
         let has_keys = effect.erased.get(&(source as u16)).is_some_and(|it| !it.is_empty());
         if !has_keys {
             plan.graph.check_counting(source, &read)?;
@@ -274,6 +278,14 @@ fn effect_on(
         effect.paths.clear();
     }
     Ok(effect)
+}
+
+/// Returns true if some state after a source, such as the total of a `ROLLUP`, may have this part.
+fn stores_part(plan: &DataflowPlan, source: usize, schema: &SchemaRef, part: &KeyPart) -> bool {
+    let Ok(column) = schema.index_of(part.column()) else { return false };
+    let columns = KeyColumns::from([(source as u16, vec![column as u16])]);
+    let paths = Vec::from_iter(part.path().map(<[String]>::to_vec));
+    plan.graph.plan_erasure(&columns, &paths).ok().is_none_or(|alone| alone.has_tasks())
 }
 
 /// Returns the only value of a column that the filters after all sources of a stream pass.

@@ -36,7 +36,7 @@ use super::aggregate_calls::{Call, added_call_of, call_of, grouping_sets_refusal
 use super::flatten::flatten;
 use crate::views::components::components;
 use crate::views::derivation::{
-    choices, derivation, is_injective, is_text_cast, json_column, unmasked,
+    choices, derivation, is_injective, is_text_cast, json_column, mask, unmasked,
 };
 use crate::views::evaluate_error;
 use crate::views::json_fields::{field_paths, over_field, over_fields};
@@ -130,6 +130,10 @@ impl Evaluate for Physical {
 
     fn unmasked(&self) -> Option<Arc<dyn Evaluate>> {
         Some(Arc::new(Physical(unmasked(&self.0)?)))
+    }
+
+    fn mask(&self) -> Option<Arc<dyn Evaluate>> {
+        Some(Arc::new(Physical(mask(&self.0)?)))
     }
 
     fn is_text_cast(&self) -> bool {
