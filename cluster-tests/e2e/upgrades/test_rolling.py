@@ -4,12 +4,12 @@ import unittest
 from functools import partial
 
 from clients.reference_server import free_port
-from federation.servers import Postgres, allow, until, until_redundant
+from federation.servers import Node, Postgres, allow, until, until_redundant
 from transactions.cluster import started
 
 from . import stuck
 from .application import Application
-from .release import OLD_BINARY, released_node, stop_for_upgrade, until_upgraded
+from .release import HOLD, OLD_BINARY, released_node, stop_for_upgrade, until_upgraded
 
 BACKLOG_ROWS = 20_000
 BACKLOG_SCHEMA = """
@@ -64,3 +64,12 @@ class Rolling(unittest.TestCase):
             for query, rows in stuck.RESULTS.items():
                 self.assertEqual(node.sql(query), rows, query)
         until_upgraded(nodes)
+
+    def test_a_new_view_has_a_warning_until_the_version_has_risen(self):
+        node = self.enterContext(Node(HOLD))
+        create = "CREATE OR REPLACE VIEW v AS SELECT 1 AS n ORDER BY n FETCH FIRST 1 ROW WITH TIES"
+        self.assertIn('the older release cannot serve view "v"', node.noticed(create)[1])
+        stop_for_upgrade(node)
+        node.start()
+        until_upgraded([node])
+        self.assertEqual(node.noticed(create)[1], "")

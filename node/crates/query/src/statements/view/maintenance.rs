@@ -6,7 +6,7 @@ use std::sync::Arc;
 use alluvium_core::ids::ViewId;
 use alluvium_core::meta::holds::Inputs;
 use alluvium_core::meta::version::{
-    ClusterVersionTooLow, DATAFLOW_HISTORY, SHARED_STATE, TIME_IN_VIEWS,
+    ClusterVersionTooLow, DATAFLOW_HISTORY, NEWEST_VERSION, SHARED_STATE, TIME_IN_VIEWS,
 };
 use alluvium_core::stream::StreamCatalog;
 use alluvium_core::time::Time;
@@ -194,6 +194,19 @@ fn below<'a>(
         }
     }
     found
+}
+
+/// Warns that an older release may be unable to plan a new view. Each node plans the query itself,
+/// and only that release knows all the SQL that it lacks.
+pub(super) fn older_release_notice(context: &Context, name: &str) -> Option<String> {
+    let spoken = context.host.cluster_version();
+    (spoken < NEWEST_VERSION).then(|| {
+        format!(
+            "the cluster version is still {spoken}, and nodes of the older release cannot serve \
+             view \"{name}\" if its query has SQL that they lack: read the view through such a node, \
+             or finish the upgrade"
+        )
+    })
 }
 
 /// Refuses to put `now()` or a retention into a dataflow while some node may be unable to maintain

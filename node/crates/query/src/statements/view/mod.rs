@@ -72,10 +72,11 @@ pub(crate) async fn run_view_statement(
         } => {
             definition.dialect = dialect.unwrap_or_else(|| default_dialect(context));
             definition.options.dataflow |= must_emit_final && is_never_final(context, &definition);
+            let warning = maintenance::older_release_notice(context, &definition.name);
             let done =
                 create_view(context, *definition, columns, if_not_exists, or_replace, loss).await?;
             // Notices quote operators of the plan.
-            let notices = done.notices.iter().map(|notice| in_sql(notice)).collect();
+            let notices = done.notices.iter().map(|notice| in_sql(notice)).chain(warning).collect();
             Ok(QueryResult { notices, ..done })
         }
 
