@@ -62,7 +62,7 @@ VIEWS: Views = {
         WHOLE_KEYS,
     ),
     "arrays": (daily("array_agg({c} ORDER BY at)"), LISTS),
-    "documents": (daily("json_agg({c} ORDER BY at)"), LISTS),
+    "documents": (daily("to_json(array_agg({c} ORDER BY at))"), LISTS),
     "frequent": (daily("top_k({c}, 5)"), LISTS),
     "framed": (
         FINAL + "SELECT {t} AS t, {c} AS c, at, array_agg({c}) OVER (PARTITION BY {t} ORDER BY at"
@@ -226,13 +226,15 @@ class ErasedTenants(FoldCase):
     def test_messages_say_what_stays_and_why_a_view_refuses(self) -> None:
         views = {
             "buyers": f"AS {BUYERS}",
+            "listed": daily("json_agg({c} ORDER BY at)"),
             "merged": DATAFLOW + "SELECT coalesce({t}, 't1') AS t, {c} AS c FROM $",
             "obscured": DATAFLOW + "SELECT {t} AS t, regexp_replace({c}, 'a+', 'b') AS c FROM $",
         }
         node = Node(*FLAGS)
         warnings = self.start_with(node, MIXED, {it: (views[it], ALL) for it in views})
-        self.assertRegex(warnings, r"\"merged\" will refuse .* \(tenant, doc->>'c'\)")
-        for name in ("merged", "obscured"):
+        for name in ("listed", "merged"):
+            self.assertRegex(warnings, rf"\"{name}\" will refuse .* \(tenant, doc->>'c'\)")
+        for name in ("listed", "merged", "obscured"):
             with self.subTest(name):
                 error = node.error(f"DELETE FROM orders WHERE {self.condition}")
                 self.assertRegex(error, f'"{name}" .*of one event')
