@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests the Ansible collection on hosts that run systemd. Three hosts form a cluster and are
-# restarted and upgraded under load. A fourth joins, one loses power and one is decommissioned.
-# Finally a backup is restored into a cluster with TLS.
+# restarted and upgraded under load, with tables, views, a source and a Kafka group. A fourth joins,
+# one loses power and one is decommissioned. Finally a backup is restored into a cluster with TLS.
 #
 #   ansible.sh lint        only lints the collection, which takes seconds
 #   ansible.sh [PREVIOUS]  the binary to upgrade from; defaults to the binary under test
@@ -45,10 +45,12 @@ program=$(program) || skip_all 'ansible: no binary found; run cargo build'
 for tool in dpkg-deb dpkg-shlibdeps debootstrap systemd-nspawn ip ssh; do
     has "$tool" || skip_all "ansible: $tool is not installed"
 done
+clients_python=${XDG_CACHE_HOME:-$HOME/.cache}/alluvium/clients-venv/bin/python
+[ -x "$clients_python" ] || skip_all 'ansible: the clients are not installed; run cargo xtask setup'
 ip netns add depprobe 2> /dev/null || skip_all 'ansible: not permitted to create network namespaces'
 ip netns del depprobe
 hosts=$root/deploy/test/hosts.sh
-trap '"$hosts" "$work" down; rm -rf "$work"' EXIT
+trap 'jobs -p | xargs --no-run-if-empty kill || true; "$hosts" "$work" down; rm -rf "$work"' EXIT
 on() { "$hosts" "$work" ssh "$@"; }
 
 say 'hosts'
@@ -66,6 +68,8 @@ inventory() {
                 "$n" $((10 + n)) "$n"
         done
         printf '  vars: { ansible_user: root, node_package: %s, %s' "$package" "$security"
+        printf ', node_kafka_port: 9092, node_connect_allow: ["10.98.0.1:5432"]'
+        printf ', node_secret_key: 0123456789abcdef0123456789abcdef'
         printf ', node_memory: 64MB, node_ready_seconds: 60 }\n'
     } > "$work/inventory.yml"
 }
@@ -164,7 +168,18 @@ say 'rolling upgrade under load'
 upgrade_all() {
     must walk 'ansible-playbook --inventory inventory.yml ansible/playbooks/upgrade.yml -e node_package=next.deb'
 }
+PYTHONPATH=$root/cluster-tests/e2e "$hosts" "$work" run "$clients_python" -B -m upgrades.application \
+    --own-host 10.98.0.1 --ready-file "$work/application.ready" 10.98.0.1{1,2,3} &
+application=$!
+eventually 120 test -e "$work/application.ready"
 under_load "$three" upgrade_all "$three"
+has_new_version() {
+    [ "$(sql 1 'SELECT min(cluster_version) > 10 AS new FROM system.nodes')" = '[{"new":true}]' ]
+}
+eventually 60 has_new_version
+kill -TERM "$application" || fail 'the application has ended early'
+wait "$application" || fail 'a request of the application failed'
+pass 'tables, views, a source and a Kafka group went on, and none of their requests failed'
 for n in 1 2 3; do
     # shellcheck disable=SC2016
     version=$(on "$n" dpkg-query --show --showformat '\${Version}' alluvium)
@@ -186,8 +201,7 @@ pass 'on every node, every view equals its query'
 
 say 'metrics and Kafka ports, tiered storage, allowed connections and scheduled backups'
 # shellcheck disable=SC2016
-features='{"node_metrics_port": 7403, "node_kafka_port": 9092,
-    "node_connect_allow": ["127.0.0.1:5432"], "node_secret_key": "0123456789abcdef0123456789abcdef",
+features='{"node_metrics_port": 7403, "node_connect_allow": ["127.0.0.1:5432"],
     "node_tier_url": "s3://events/tier", "node_backup_url": "/srv/backups",
     "node_backup_schedule": "minutely", "node_environment": {"EXAMPLE": "a \"b\" $c",
     "AWS_ENDPOINT_URL": "http://127.0.0.1:9", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b"}}'
