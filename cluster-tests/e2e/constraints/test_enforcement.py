@@ -18,7 +18,7 @@ from row_security import case as authenticated
 from transactions.case import Case
 from transactions.cluster import killed
 from transactions.sessions import waiting
-from transactions.test_upgrade import HOLD
+from upgrades.release import HOLD
 
 USERS = """CREATE TABLE u (id BIGSERIAL PRIMARY KEY, mail TEXT UNIQUE, n INT CHECK (n > 0))
     WITH (partitions = 3)"""

@@ -5,7 +5,7 @@ import signal
 import unittest
 
 import psycopg
-from transactions.test_upgrade import HOLD, OLD_BINARY
+from upgrades.release import HOLD, OLD_BINARY
 
 from ..servers import Node, Postgres, allow, until
 from .case import Case, table
