@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use alluvium_core::schema::Computed;
 use alluvium_core::stream::StreamDefinition;
+use alluvium_formats::columns::column_type_of_field;
 use alluvium_sql::error::SqlError;
-use alluvium_sql::uuid_mark;
 use arrow::array::RecordBatch;
 use arrow::datatypes::{Field, SchemaRef};
 
@@ -55,7 +55,7 @@ pub(crate) fn describe_columns(
     roles: Vec<Option<String>>,
 ) -> Result<RecordBatch, SqlError> {
     let type_name = |field: &Arc<Field>| {
-        let known = uuid_mark::type_of(field);
+        let known = column_type_of_field(field);
         known.map_or_else(|| field.data_type().to_string(), |known| known.to_string())
     };
     let fields = schema.fields();

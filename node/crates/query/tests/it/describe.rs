@@ -49,3 +49,11 @@ async fn descriptions_are_cached_until_the_catalog_changes() {
     let _ = world.engine.describe(secret, &[]).await;
     assert!(!is_cached(secret), "a statement that may hold a password is not cached");
 }
+
+#[tokio::test]
+async fn json_columns_of_a_view_are_described_as_json() {
+    let world = World::new();
+    world.script("CREATE STREAM s (a JSON, b JSONB); CREATE VIEW v AS SELECT a, b FROM s").await;
+    let columns = world.rows("DESCRIBE v").await;
+    assert!(columns.contains("a,JSON,") && columns.contains("b,JSONB,"), "{columns}");
+}

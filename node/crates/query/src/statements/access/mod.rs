@@ -20,7 +20,8 @@ pub(crate) async fn run_access_statement(
     check(&rights, &context.user(), &statement)?;
     if let Some(command) = statement.command() {
         context.host.change_access(command).await?;
-        return Ok(QueryResult::done(tag(&statement)));
+        let notices = stream_delete_notices(context, &statement);
+        return Ok(QueryResult { notices, ..QueryResult::done(tag(&statement)) });
     }
     match statement {
         AccessStatement::CreateRole { name, login, password, if_not_exists, quotas, tag } => {
@@ -66,6 +67,31 @@ pub(crate) async fn run_access_statement(
             Err(SqlError::internal("an access command was not executed"))
         }
     }
+}
+
+/// Returns a notice for each stream on which the statement grants `DELETE`.
+fn stream_delete_notices(context: &Context, statement: &AccessStatement) -> Vec<String> {
+    let AccessStatement::Grant { granted: Granted::Privileges(privileges, objects), .. } =
+        statement
+    else {
+        return Vec::new();
+    };
+    if !privileges.contains(&Privilege::Delete) {
+        return Vec::new();
+    }
+    let streams = context.host.catalog();
+    let mut notices = Vec::new();
+    for object in objects {
+        if let Object::Table(name) = object
+            && streams.get(name).is_some_and(|stream| !stream.definition.schema.is_table())
+        {
+            notices.push(format!(
+                "the DELETE privilege has no effect on stream \"{name}\": only its owner or a \
+                 role with ADMIN may delete events"
+            ));
+        }
+    }
+    notices
 }
 
 /// Authorizes a statement. Admins may run all of them, owners may manage their own streams and

@@ -71,10 +71,10 @@ pub(super) fn compile(
     }))
 }
 
-/// Returns the option of this name for a new view or a replacement.
+/// Returns true if a new view or a replacement gets the operators of cluster version 11.
 ///
 /// A dataflow keeps its operators if its query stays, or if an heir may need its state.
-pub(super) fn divides_windows(
+pub(super) fn uses_new_plan(
     context: &Context,
     definition: &ViewDefinition,
     views: &ViewCatalog,

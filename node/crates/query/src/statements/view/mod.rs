@@ -248,7 +248,7 @@ async fn compile_new(
     (streams, views): (&StreamCatalog, &ViewCatalog),
     notices: &mut Vec<String>,
 ) -> Result<Arc<CompiledView>, SqlError> {
-    definition.options.divides_windows = maintenance::divides_windows(context, definition, views);
+    definition.options.divides_windows = maintenance::uses_new_plan(context, definition, views);
     let compiled = shards::compile(context, definition, streams, views, notices)?;
     if compiled.dataflow.is_none() || definition.options.dataflow {
         return Ok(compiled);
