@@ -63,3 +63,27 @@ class GroupingSetMeasures(MeasureCase):
         final = [(1, 0, 1, None), (2, 0, 1, None), (None, 1, 2, None)]
         current = [(3, 0, 2, 100), (None, 0, 1, 7), (None, 1, 3, 100)]
         self.assert_rows(node, "SELECT shop, level, n, most FROM v", *final, *current)
+
+    def test_the_history_follows_a_column_through_renames(self) -> None:
+        def totals(rows: str, value: str, added: str = MOST) -> str:
+            return f"AS SELECT shop, sum({value}) AS n {added} FROM {rows} GROUP BY ROLLUP (shop)"
+
+        views = ["natural_names", "former_names", "renamed_back", "swapped"]
+        [node] = self.start(1, **dict.fromkeys(views, totals("orders", "tax", "")))
+        self.order(node, 1, 100)
+        node.sql("ALTER STREAM orders RENAME COLUMN tax TO duty")
+        self.replace(node, natural_names=totals("orders", "duty"))
+        subquery = "(SELECT cents, shop, duty AS tax FROM orders) AS orders"
+        self.replace(node, former_names=totals(subquery, "tax"))
+        node.sql("ALTER STREAM orders RENAME COLUMN duty TO tax")
+        self.replace(node, renamed_back=totals("orders", "tax"))
+
+        node.sql("ALTER STREAM orders RENAME TO sales")
+        for old, new in [("tax", "duty"), ("cents", "tax"), ("duty", "cents")]:
+            node.sql(f"ALTER STREAM sales RENAME COLUMN {old} TO {new}")
+        error = node.error(f"CREATE OR REPLACE MATERIALIZED VIEW swapped {totals('sales', 'tax')}")
+        self.assertIn("retention has deleted", error)
+        self.replace(node, swapped=totals("sales", "cents", ", max(tax) AS most"))
+        rows = [(1, 100, 100), (2, 80, None), (3, 70, None), (None, 250, 100)]
+        for view in views:
+            self.assert_rows(node, f"TABLE {view}", *rows)

@@ -36,7 +36,7 @@ use datafusion::logical_expr::{
     Aggregate, Expr, Join, JoinConstraint, JoinType, LogicalPlan, lit, when,
 };
 
-use self::equality::{by_position, have_same_rows};
+use self::equality::AggregateShape;
 use super::Optimized;
 use super::parts::Parts;
 
@@ -78,8 +78,12 @@ pub(super) struct Extension {
 impl Pairing {
     pub fn of(query: &LogicalPlan, former_query: &LogicalPlan) -> Result<Pairing, SqlError> {
         let formers = aggregates_of(former_query)?;
-        let extensions = aggregates_of(query)?.into_iter().map(|it| Extension::of(it, &formers));
-        Ok(Pairing { extensions: extensions.collect(), formers })
+        let shapes = formers.iter().map(AggregateShape::of).collect::<Result<Vec<_>, _>>()?;
+        let mut extensions = Vec::new();
+        for aggregate in aggregates_of(query)? {
+            extensions.push(Extension::of(aggregate, &formers, &shapes)?);
+        }
+        Ok(Pairing { extensions, formers })
     }
 
     /// Returns true if exactly one aggregate of each query has sessions.
@@ -97,21 +101,23 @@ impl Pairing {
 }
 
 impl Extension {
-    fn of(aggregate: Aggregate, formers: &[Aggregate]) -> Extension {
-        let calls_of = |own: &Aggregate| by_position(&own.aggr_expr, &[&own.input]);
-        let keys_of = |own: &Aggregate| by_position(&own.group_expr, &[&own.input]);
-        let calls = calls_of(&aggregate);
-        let candidates = formers.iter().enumerate().filter(|(_, former)| {
-            have_same_rows(&former.input, &aggregate.input)
-                && keys_of(former) == keys_of(&aggregate)
-                && calls_of(former).iter().all(|call| calls.contains(call))
-        });
+    /// Pairs an aggregate with one of `formers`, which have these `shapes`.
+    fn of(
+        aggregate: Aggregate,
+        formers: &[Aggregate],
+        shapes: &[AggregateShape],
+    ) -> Result<Extension, SqlError> {
+        let shape = AggregateShape::of(&aggregate)?;
+        let candidates =
+            formers.iter().enumerate().filter(|(number, _)| shape.extends(&shapes[*number]));
         let best = candidates.max_by_key(|(_, former)| {
             (former.input == aggregate.input, former.aggr_expr.len(), **former == aggregate)
         });
-        let source_of = |call: &Expr| calls_of(best?.1).iter().position(|known| known == call);
-        let sources = calls.iter().map(source_of).collect();
-        Extension { aggregate, former: best.map(|(number, _)| number), sources }
+        let former = best.map(|(number, _)| number);
+        let calls = shape.calls.iter();
+        let sources =
+            calls.map(|call| shapes[former?].calls.iter().position(|it| it == call)).collect();
+        Ok(Extension { aggregate, former, sources })
     }
 
     /// Returns the query for the keys and the new calls.

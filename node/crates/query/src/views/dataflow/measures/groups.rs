@@ -9,14 +9,16 @@ use std::sync::Arc;
 use alluvium_core::ids::Offset;
 use alluvium_core::stream::Stream;
 use alluvium_sql::error::SqlError;
-use alluvium_sql::tree::PlanTree;
+use alluvium_sql::tree::{PlanTree, Tree};
 use datafusion::common::tree_node::{Transformed, TreeNodeRecursion};
 use datafusion::logical_expr::{Aggregate, LogicalPlan, Projection};
 
+use super::equality::Shape;
 use super::{Extension, Replacement, Rewritten, aggregates_of, columns_of, left_join, named_like};
 use crate::views::dataflow::grouping_sets::has_sets;
 use crate::views::dataflow::inline::mirror_number;
 use crate::views::dataflow::parts::{Part, Parts, Place, Reading, last_aggregate};
+use crate::views::dataflow::stored::as_stored;
 use crate::views::dataflow::{builder_for, lowered, optimize};
 use crate::views::placeholder::stream_of;
 
@@ -122,13 +124,41 @@ impl Replacement<'_> {
         nodes.retain(|_, node| !self.former_plan.graph.frees(*node));
 
         // Look for one with the operators of the part.
-        let plan = optimize(self.state, LogicalPlan::Aggregate(aggregate.clone()), self.options)?;
+        let mut plan =
+            optimize(self.state, LogicalPlan::Aggregate(aggregate.clone()), self.options)?;
         let keys = aggregate.group_expr.len();
-        let origin = last_aggregate(&plan).and_then(|it| nodes.get(&fingerprint(it)?));
-        let Some(&origin) = origin else { return Ok(None) };
+        let origin_of =
+            |part: &LogicalPlan| nodes.get(&fingerprint(last_aggregate(part)?)?).copied();
+        if origin_of(&plan).is_none() {
+            plan = self.with_running_aggregate(plan)?;
+        }
+        let Some(origin) = origin_of(&plan) else { return Ok(None) };
         let columns = keys..plan.schema().fields().len();
         let first = parts.push(Part { plan, origin: Some(origin) });
         Ok(Some(Place { first, calls: columns.map(|column| (first, column)).collect() }))
+    }
+
+    /// Replaces the last aggregate of an optimized plan by one with the same shape that the
+    /// predecessor runs, if there is one. A rename adds projections to the query, which the stored
+    /// plan lacks.
+    fn with_running_aggregate(&self, plan: LogicalPlan) -> Result<LogicalPlan, SqlError> {
+        let own = last_aggregate(&plan).and_then(|it| as_stored(self.state, it));
+        let Some(own) = own else { return Ok(plan) };
+        let shape = Shape::of(&own)?;
+        let mut all =
+            aggregates_of(&self.former_stored.query)?.into_iter().map(LogicalPlan::Aggregate);
+        let running = all.find(|it| Shape::of(it).is_ok_and(|other| other == shape));
+        let Some(running) = running.map(Arc::new) else { return Ok(plan) };
+
+        let replaced = plan.transform_down(|node| {
+            if !matches!(node, LogicalPlan::Aggregate(_)) {
+                return Ok(Transformed::no(node));
+            }
+            let columns = named_like(columns_of(running.schema()), node.schema());
+            let renamed = Projection::try_new(columns, Arc::clone(&running))?;
+            Ok(Transformed::new(LogicalPlan::Projection(renamed), true, TreeNodeRecursion::Jump))
+        })?;
+        Ok(replaced.data)
     }
 
     /// Adds the part for the new calls of an aggregate, if it needs one, and returns its place.

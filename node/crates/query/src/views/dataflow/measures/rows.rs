@@ -8,7 +8,6 @@ use alluvium_sql::error::SqlError;
 use datafusion::logical_expr::utils::find_window_exprs;
 use datafusion::logical_expr::{LogicalPlan, Window, ident};
 
-use super::equality::have_same_rows;
 use super::result::select;
 use super::selection::{Selection, Substitutes, sorted, substitute_all};
 use super::{Replacement, Rewritten, columns_of};
@@ -27,7 +26,7 @@ impl Replacement<'_> {
         let graph = &self.former_plan.graph;
         let keeps_outlet =
             if has_outlet { graph.ends_with_outlet() } else { graph.path_from_outlet().is_none() };
-        if !have_same_rows(former_rows, rows)
+        if former_rows != rows
             || !wanted.has_names_of(&shown)
             || shown.columns.iter().any(|column| !wanted.columns.contains(column))
             || matches!(parts.reading, Reading::Sessions(_))

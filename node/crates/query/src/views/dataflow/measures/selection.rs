@@ -10,6 +10,7 @@ use datafusion::logical_expr::{
     Aggregate, BinaryExpr, Distinct, Expr, Join, JoinType, LogicalPlan, Operator, SortExpr, ident,
 };
 
+use super::equality::{Rows, Shape};
 use super::{bare, columns_of};
 
 /// Pairs of an expression and what takes its place.
@@ -35,7 +36,7 @@ pub(super) enum Stage {
     Window(Vec<Expr>),
     Limit { order: Vec<SortExpr>, skip: Option<Box<Expr>>, fetch: Option<Box<Expr>> },
     DistinctOn { keys: Vec<Expr>, order: Vec<SortExpr> },
-    Join { is_inner: bool, other: Box<LogicalPlan>, conditions: Vec<Expr> },
+    Join { is_inner: bool, other: Box<Rows>, conditions: Vec<Expr> },
 }
 
 impl Selection {
@@ -60,11 +61,12 @@ impl Selection {
 
     /// Describes the nodes at the top of a plan that pass on every row, and returns their input.
     /// The columns have the calls of window functions themselves, so there is no stage.
-    pub fn of_rows(plan: &LogicalPlan) -> Result<Option<(Selection, &LogicalPlan)>, SqlError> {
+    pub fn of_rows(plan: &LogicalPlan) -> Result<Option<(Selection, Rows)>, SqlError> {
         use LogicalPlan::{Projection, Sort, SubqueryAlias, Window};
         if !matches!(plan, Projection(_) | Sort(_) | SubqueryAlias(_) | Window(_)) {
-            let columns = Selection::default().added_columns(plan.schema().fields().len());
-            return Ok(Some((Selection { columns, ..Selection::default() }, plan)));
+            let shape = Shape::of(plan)?;
+            let columns = Selection::default().input_columns(&shape);
+            return Ok(Some((Selection { columns, ..Selection::default() }, shape.rows)));
         }
         let input = plan.inputs()[0];
         let Some((below, rows)) = Selection::of_rows(input)? else { return Ok(None) };
@@ -141,8 +143,8 @@ impl Selection {
         if !(is_inner || keeps_side) || join.filter.iter().any(has_subquery) {
             return Ok(None);
         }
-        let other = Box::new(LogicalPlan::clone([&join.right, &join.left][side]));
-        let added = self.added_columns(other.schema().fields().len());
+        let other = Shape::of([&join.right, &join.left][side].as_ref())?;
+        let added = self.input_columns(&other);
         let place = if side == 0 { self.columns.len() } else { 0 };
         self.columns.splice(place..place, added);
         self.order.clear();
@@ -151,7 +153,7 @@ impl Selection {
         let on = Vec::from_iter(join.on.iter().cloned().map(|(left, right)| left.eq(right)));
         let conditions = on.iter().chain(join.filter.iter().flat_map(split_conjunction));
         let conditions = substitute_all(conditions, &Substitutes::from_iter(names))?;
-        self.push(Stage::Join { is_inner, other, conditions });
+        self.push(Stage::Join { is_inner, other: Box::new(other.rows), conditions });
         Ok(Some(self))
     }
 
@@ -159,6 +161,12 @@ impl Selection {
     fn added_columns(&self, count: usize) -> Vec<Expr> {
         let stage = self.stages.len();
         (0..count).map(|column| ident(format!("column {column} of stage {stage}"))).collect()
+    }
+
+    /// Returns the columns that the next stage takes from another plan.
+    fn input_columns(&self, input: &Shape) -> Vec<Expr> {
+        let stage = self.stages.len();
+        input.columns.iter().map(|origin| ident(format!("{origin} of stage {stage}"))).collect()
     }
 
     fn push(&mut self, stage: Stage) {

@@ -234,6 +234,16 @@ pub fn reencode_plan(
     contents.and_then(|contents| contents.encode(state)).map_err(|error| error.to_string())
 }
 
+/// Returns an optimized plan as it would be read back from its stored form, if it has one.
+pub(super) fn as_stored(state: &SessionState, plan: &LogicalPlan) -> Option<LogicalPlan> {
+    let mut encoder = Encoder::new(state);
+    encoder.node(plan).ok()?;
+    let bytes = encoder.writer.finish();
+    let streams = streams_of(once(plan)).ok()?;
+    let mut decoder = Decoder::new(&bytes, state, &streams);
+    decoder.node().ok()
+}
+
 /// Returns both fingerprints of each shard.
 fn fingerprints(plan: &DataflowPlan) -> Vec<(u64, u64)> {
     let mut all = vec![(plan.fingerprint, plan.text_fingerprint)];
