@@ -1,8 +1,12 @@
 """Three nodes are upgraded in turn, each once `/readyz` of the last has succeeded."""
 
+import signal
+import socket
+import time
 import unittest
 from functools import partial
 
+import psycopg
 from clients.reference_server import free_port
 from federation.servers import Node, Postgres, allow, until, until_redundant
 from transactions.cluster import started
@@ -64,6 +68,27 @@ class Rolling(unittest.TestCase):
             for query, rows in stuck.RESULTS.items():
                 self.assertEqual(node.sql(query), rows, query)
         until_upgraded(nodes)
+
+    def test_a_stopping_node_finishes_the_running_statements(self):
+        node = self.enterContext(Node())
+        node.sql("CREATE STREAM numbers (n INT)")
+        address = f"postgresql://127.0.0.1:{node.port}"
+        busy, idle = (self.enterContext(psycopg.connect(address, autocommit=True)) for _ in "12")
+        self.enterContext(socket.create_connection(("127.0.0.1", node.port)))
+
+        with busy.cursor().copy("COPY numbers FROM STDIN") as copy:
+            node.process.send_signal(signal.SIGTERM)
+            with self.assertRaises(psycopg.OperationalError):
+                for _ in range(3000):
+                    idle.execute("SELECT 1")
+                    time.sleep(0.01)
+            # A node that did not wait would have stopped its partitions by then.
+            time.sleep(0.5)
+            copy.write_row([1])
+        self.assertEqual(node.process.wait(), 0)
+        self.assertNotIn("aborting requests", (node.folder / "output").read_text())
+        node.start()
+        self.assertEqual(node.sql("SELECT n FROM numbers"), [(1,)])
 
     def test_a_new_view_has_a_warning_until_the_version_has_risen(self):
         node = self.enterContext(Node(HOLD))

@@ -74,7 +74,7 @@ impl CancelKeys {
     }
 }
 
-/// Serves connections from `acceptor` until `stop` completes.
+/// Serves connections from `acceptor` until `stop` completes, then finishes the running statements.
 pub async fn serve(
     state: Arc<ServerState>,
     mut acceptor: Acceptor,
@@ -87,10 +87,7 @@ pub async fn serve(
     loop {
         tokio::select! {
             biased;
-            () = &mut stop => {
-                stopping.send_replace(true);
-                return Ok(());
-            }
+            () = &mut stop => break,
             accepted = acceptor.accept() => {
                 // The runtime is shutting down.
                 let Some(conn) = accepted else { return Ok(()) };
@@ -110,6 +107,11 @@ pub async fn serve(
             }
         }
     }
+    // Each connection has a receiver, and the node stops its partitions once this returns.
+    drop((acceptor, stopped));
+    stopping.send_replace(true);
+    stopping.closed().await;
+    Ok(())
 }
 
 /// A connection that has not completed startup.
@@ -127,7 +129,13 @@ impl Client {
         let Ok(conn) = conn.on_current_runtime() else { return };
         let connection = conn.caller().clone();
         let begun = startup::begin(Wire::new(conn), self.state.tls());
-        match tokio::time::timeout(STARTUP_MAX, begun).await {
+        let mut stopped = self.stopped.clone();
+        let begun = tokio::select! {
+            begun = tokio::time::timeout(STARTUP_MAX, begun) => begun,
+            // A silent connection must not delay the shutdown.
+            _ = stopped.changed() => return,
+        };
+        match begun {
             Ok(Ok(Startup::Session(wire, hello))) => {
                 let _ = self.session(*wire, hello).await;
             }

@@ -271,7 +271,11 @@ impl Session {
         match handled {
             Ok(()) => {}
             Err(SessionError::Io(error)) => return Err(error),
-            Err(SessionError::Fault(fault)) => {
+            Err(SessionError::Fault(mut fault)) => {
+                // This state tells a client to try another node, and not this one again.
+                if fault.state == "57P03" && *self.stopped.borrow() {
+                    fault.state = "57P01";
+                }
                 self.fail_transaction(*fault);
                 if !is_simple {
                     // The client may wait for this before its `Sync`, and its `Flush` is skipped.
