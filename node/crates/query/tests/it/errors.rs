@@ -111,9 +111,11 @@ async fn mistakes_in_expressions_are_told_in_sql() {
         ("s, count(*)", "column \"t.s\" in SELECT must appear in the GROUP BY clause"),
         ("sum(sum(i))", "aggregate function calls cannot be nested"),
         ("(SELECT s, i FROM t)", "a subquery must return only one column"),
+        ("INTERVAL '1 2:03:04' DAY TO SECOND", "an interval with a range of fields"),
         ("lower(*)", "* is not allowed"),
     ];
     let statements = [
+        ("SELECT s FROM t LIMIT (SELECT 1)", "LIMIT needs a constant or a parameter"),
         ("SELECT s FROM t WHERE i + i", "a condition must be of type BOOLEAN, not INTEGER"),
         ("SELECT 1 FROM t x JOIN t y ON x.s", "condition must be of type BOOLEAN, not TEXT"),
         ("SELECT s FROM t WHERE rank() OVER () > 1", "window functions are not allowed"),

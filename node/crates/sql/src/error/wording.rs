@@ -326,6 +326,17 @@ const CLAUSES: &[Rule] = &[
         "a subquery is not supported in this position; write it as a join",
     ),
     (
+        r"Unsupported (?<value>LIMIT|OFFSET) expression",
+        Unsupported,
+        "{value} needs a constant or a parameter; for a computed number, filter by row_number()",
+    ),
+    (
+        r"Unsupported Interval Expression with (?:last_field|\w+_precision)",
+        Unsupported,
+        "an interval with a range of fields or a precision is not supported; leave those out, as \
+         in INTERVAL '1 day 2:03:04'",
+    ),
+    (
         r"Unsupported ast node in sqltorel: (?<name>\w+)",
         Unsupported,
         "expressions of the kind \"{name}\" are not supported",
