@@ -2,9 +2,10 @@
 
 import signal
 import unittest
+from functools import partial
 from pathlib import Path
 
-from federation.servers import Node
+from federation.servers import Node, once_available
 
 from .test_large_windows import memory_kb
 
@@ -53,3 +54,23 @@ class LargeRows(unittest.TestCase):
         before = bytes_read(node)
         node.sql("INSERT INTO items SELECT i, '' FROM generate_series(1, 1000) g (i)")
         self.assertLess(bytes_read(node) - before, 20 * row_bytes)
+
+    def test_a_join_of_more_rows_than_a_bigint_counts_heals_once_they_are_deleted(self) -> None:
+        node = self.enterContext(Node("--segment-age=1s"))
+        node.sql("CREATE TABLE t (id INT PRIMARY KEY, k INT) WITH (partitions = 1)")
+        joins = " ".join(f"JOIN t t{number} USING (k)" for number in range(7))
+        views = {"total": "count(*)", "keys": "k", "constant": "1 AS k"}
+        for name, value in views.items():
+            node.sql(f"CREATE MATERIALIZED VIEW {name} AS SELECT {value} FROM t {joins}")
+
+        # The copies of each key fit into 63 bits, but not those of both.
+        node.sql("INSERT INTO t SELECT i, i % 2 FROM generate_series(1, 460) g (i)")
+        for name in views:
+            self.assertIn("2^63 rows or more", node.error(f"SELECT * FROM {name} LIMIT 1"))
+
+        # No step can take both the insertion and the deletion.
+        node.sql("INSERT INTO t SELECT -i, NULL FROM generate_series(1, 40000) g (i)")
+        node.sql("DELETE FROM t WHERE id > 3")
+        node.sql("ALTER TABLE t SET (history = '1 second')")
+        for query in ("TABLE total", "SELECT count(*) FROM keys", "SELECT count(*) FROM constant"):
+            self.assertEqual(once_available(partial(node.sql, query)), [(2**8 + 1,)])

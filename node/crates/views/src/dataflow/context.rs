@@ -65,6 +65,15 @@ pub type Mutant = fn(&Operator, &mut Changes);
 /// Alters the horizon up to which a sweep takes the entries of schedules.
 pub type SweepMutant = fn(Time) -> Time;
 
+/// The message of [`StepError::TooManyCopies`].
+pub(super) const TOO_MANY_COPIES: &str =
+    "a join gives 2^63 rows or more; add a condition to the join";
+
+/// Adds numbers of copies, which joins may have multiplied.
+pub(super) fn add_copies(one: i64, other: i64) -> Result<i64, StepError> {
+    one.checked_add(other).ok_or(StepError::TooManyCopies)
+}
+
 /// The reason a step had no effect.
 #[derive(Debug, thiserror::Error)]
 pub enum StepError {
@@ -72,7 +81,7 @@ pub enum StepError {
     #[error("the step needs too much memory")]
     TooLarge,
     /// The copies of a row, or the rows of a group, do not fit into 64 bits.
-    #[error("a join gives 2^63 rows or more; add a condition to the join")]
+    #[error("{TOO_MANY_COPIES}")]
     TooManyCopies,
     /// A view from before cluster version 11 has a frame that only a larger node can hold.
     #[error(

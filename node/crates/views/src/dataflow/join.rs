@@ -45,7 +45,7 @@ use super::band::Band;
 use super::candidates::{Candidates, ChangedRows, Extent, PairBatch, StoredRow};
 use super::changes::{Changes, nullable, take_all};
 use super::codec::{KeyCodec, RowCodec, ascending};
-use super::context::{Context, StepError};
+use super::context::{Context, StepError, add_copies};
 use super::deferred::{Deferred, malformed_position};
 use super::erasure_joins::stored_degrees;
 use super::fingerprint::keys_text;
@@ -213,7 +213,7 @@ impl Join {
             parts.extend(self.apply_matches(schema, side, matches, &mut spaces[1 - side])?);
             parts.push(self.store(schema, side, &changed, &degrees, &mut spaces[side], context)?);
         }
-        Ok(concat(schema, parts)?)
+        concat(schema, parts)
     }
 
     /// Does one slice of the deferred work, and returns the changes of the result.
@@ -254,7 +254,7 @@ impl Join {
             }
         }
         deferred.set_position(next.map(|position| position.encode()))?;
-        Ok(concat(schema, parts)?)
+        concat(schema, parts)
     }
 
     /// Returns a slice of the pairs of some left rows, and stores nothing. `position` is `None`
@@ -272,7 +272,7 @@ impl Join {
         let candidates = read(&changed, right, &first, context)?;
         let mut matches = self.matches(0, &changed, candidates, first.pairs, context)?;
         *position = first.after(&mut matches);
-        Ok(concat(schema, matches.pairs)?)
+        concat(schema, matches.pairs)
     }
 
     /// Sorts the changes of an input by key, and finds those that can match.
@@ -371,8 +371,9 @@ impl Join {
             for pair in &kept {
                 let row = rows[*pair as usize];
                 let other = others[*pair as usize];
-                degrees[row as usize] += count_of(other);
-                degree_changes[other as usize] += weight_of(row);
+                degrees[row as usize] = add_copies(degrees[row as usize], count_of(other))?;
+                let change = &mut degree_changes[other as usize];
+                *change = add_copies(*change, weight_of(row))?;
                 bytes += changed.sorted.bytes(row as usize).len();
                 bytes += stored[other as usize].encoded.len();
             }
@@ -547,9 +548,14 @@ fn read(
 }
 
 /// Concatenates parts of the result. The pairs still have the fields of the inputs.
-fn concat(schema: &SchemaRef, parts: Vec<Changes>) -> Result<Changes, ArrowError> {
+fn concat(schema: &SchemaRef, parts: Vec<Changes>) -> Result<Changes, StepError> {
+    // Later operators add these weights in any order, so insertions and retractions must each fit.
+    let weights = || parts.iter().flat_map(|part| part.weights.iter().copied());
+    weights().filter(|weight| 0 < *weight).try_fold(0, add_copies)?;
+    weights().filter(|weight| *weight < 0).try_fold(0, add_copies)?;
+
     let renamed = |part: Changes| Changes::of(schema, part.rows.columns().into(), part.weights);
-    Changes::concat(schema, parts.into_iter().map(renamed).collect::<Result<_, _>>()?)
+    Ok(Changes::concat(schema, parts.into_iter().map(renamed).collect::<Result<_, _>>()?)?)
 }
 
 /// Stores the new degrees of the candidates. Returns a retraction and an insertion for each one

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::ControlFlow;
 
+use super::context::TOO_MANY_COPIES;
 use super::progress::Usage;
 
 /// The memory that an entry takes beyond its key and value.
@@ -226,6 +227,9 @@ impl<'a> Space<'a> {
             value.as_deref().map_or(0, |bytes| Copies::decode(bytes).count)
         };
         let counts: Vec<i64> = known.iter().map(count).collect();
+        if changes.iter().zip(&counts).any(|((_, it), old)| old.checked_add(it.count).is_none()) {
+            return Err(StorageError(TOO_MANY_COPIES.into()));
+        }
         self.update(changes.into_iter().zip(&counts).map(|((key, change), &old_count)| {
             let copies = Copies { count: old_count + change.count, ..change };
             CopiesUpdate { key, old_count, copies }

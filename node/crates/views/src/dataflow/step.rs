@@ -7,7 +7,7 @@ use arrow::array::RecordBatch;
 use arrow::error::ArrowError;
 
 use super::changes::Changes;
-use super::context::{Context, Limits, StepError};
+use super::context::{Context, Limits, StepError, add_copies};
 use super::deferred::Deferred;
 use super::erasure::{Eraser, Revision};
 use super::erasure_plan::Port;
@@ -411,7 +411,7 @@ pub(super) fn store_result(
         result
     };
     apply_to_indexes(graph, &result, stored, &progress.index_work, writes, usage, &mut context)?;
-    progress.rows += result.weights.iter().sum::<i64>();
+    progress.rows = add_copies(progress.rows, result.weights.iter().sum())?;
 
     // Count the rows that have entered or left the quarantine.
     progress.quarantined += context.quarantined.values().sum::<i64>();
