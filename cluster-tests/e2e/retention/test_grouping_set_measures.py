@@ -69,10 +69,13 @@ class GroupingSetMeasures(MeasureCase):
             return f"AS SELECT shop, sum({value}) AS n {added} FROM {rows} GROUP BY ROLLUP (shop)"
 
         views = ["natural_names", "former_names", "renamed_back", "swapped"]
-        [node] = self.start(1, **dict.fromkeys(views, totals("orders", "tax", "")))
+        items = "(SELECT shop, cents, unnest(ARRAY[{}]) AS item FROM orders) AS orders"
+        queries = dict.fromkeys(views, totals("orders", "tax", ""))
+        [node] = self.start(1, unnested=totals(items.format("tax"), "item", ""), **queries)
         self.order(node, 1, 100)
         node.sql("ALTER STREAM orders RENAME COLUMN tax TO duty")
         self.replace(node, natural_names=totals("orders", "duty"))
+        self.replace(node, unnested=totals(items.format("duty"), "item"))
         subquery = "(SELECT cents, shop, duty AS tax FROM orders) AS orders"
         self.replace(node, former_names=totals(subquery, "tax"))
         node.sql("ALTER STREAM orders RENAME COLUMN duty TO tax")
@@ -85,5 +88,5 @@ class GroupingSetMeasures(MeasureCase):
         self.assertIn("retention has deleted", error)
         self.replace(node, swapped=totals("sales", "cents", ", max(tax) AS most"))
         rows = [(1, 100, 100), (2, 80, None), (3, 70, None), (None, 250, 100)]
-        for view in views:
+        for view in [*views, "unnested"]:
             self.assert_rows(node, f"TABLE {view}", *rows)

@@ -66,7 +66,7 @@ enum Operator {
     Join { kind: JoinType, keys: usize, nulls: NullEquality, is_null_aware: bool },
     Sort { directions: Vec<(bool, bool)>, fetch: Option<usize> },
     Limit { skips: bool },
-    Unnest { columns: Vec<Column>, options: UnnestOptions },
+    Unnest { depths: Vec<(String, usize)>, options: UnnestOptions },
     Verbatim(Box<LogicalPlan>),
 }
 
@@ -201,7 +201,12 @@ impl Operator {
             }
             LogicalPlan::Limit(it) => Operator::Limit { skips: it.skip.is_some() },
             LogicalPlan::Unnest(it) => {
-                Operator::Unnest { columns: it.exec_columns.clone(), options: it.options.clone() }
+                // The recursions have the same depths, under the names of the columns.
+                let options = UnnestOptions { recursions: Vec::new(), ..it.options.clone() };
+                let lists = it.list_type_columns.iter();
+                let depths =
+                    lists.map(|(index, list)| (inputs[0].columns[*index].clone(), list.depth));
+                Operator::Unnest { depths: depths.collect(), options }
             }
             // Any other operator must be written alike.
             _ => Operator::Verbatim(Box::new(plan.clone())),
@@ -276,14 +281,15 @@ fn passed_columns(plan: &LogicalPlan, inputs: &[Scope]) -> Vec<String> {
     }
 }
 
-/// One unnested column can give several, which their names tell apart.
+/// One unnested column can give several, which their order tells apart.
 fn unnested_columns(unnest: &Unnest, input: &Scope) -> Vec<String> {
-    let sources = unnest.dependency_indices.iter().zip(unnest.schema.fields());
-    let origins = sources.map(|(&index, field)| {
+    let sources = &unnest.dependency_indices;
+    let origins = sources.iter().enumerate().map(|(place, &index)| {
         let origin = &input.columns[index];
         let is_source = |column: &Column| input.schema.maybe_index_of_column(column) == Some(index);
         if unnest.exec_columns.iter().any(is_source) {
-            format!("{} in {origin}", field.name())
+            let number = sources[..place].iter().filter(|source| **source == index).count();
+            format!("item {number} of {origin}")
         } else {
             origin.clone()
         }
