@@ -19,6 +19,7 @@ Views = dict[str, tuple[str, str]]
 COLUMNS = ("tenant", "cust")
 MIXED = ("tenant", "(doc->>'c')")
 FIELDS = ("(doc->'org'->>'id')", "(doc->>'c')")
+DOCUMENTS = ("(meta->>'t')", "(doc->>'c')")
 
 DATAFLOW = "WITH (dataflow = true) AS "
 FINAL = "WITH (final_after = '1 second') AS "
@@ -62,7 +63,7 @@ VIEWS: Views = {
         WHOLE_KEYS,
     ),
     "arrays": (daily("array_agg({c} ORDER BY at)"), LISTS),
-    "documents": (daily("to_json(array_agg({c} ORDER BY at))"), LISTS),
+    "documents": (daily("json_agg({c} ORDER BY at)"), LISTS),
     "frequent": (daily("top_k({c}, 5)"), LISTS),
     "framed": (
         FINAL + "SELECT {t} AS t, {c} AS c, at, array_agg({c}) OVER (PARTITION BY {t} ORDER BY at"
@@ -81,6 +82,37 @@ ROLLUPS: Views = {
 }
 CUBE = {"cubed": ("AS " + TOTALS + "CUBE ({t}, {c})", WHOLE_KEYS)}
 
+# Views that have each part of the key in a form of its own.
+FILLED = {"t": "coalesce({t}, 'none')", "c": "coalesce({c}, 'guest')"}
+AGGREGATES = {
+    "filled": TOTALS.format(**FILLED) + "1, 2",
+    "filled_buyers": BUYERS.format(**FILLED),
+    "chosen": TOTALS.format(t="{t}", c="CASE WHEN item = 1 THEN {c} ELSE 'other' END") + "1, 2",
+    "spelled": TOTALS.format(t="upper({t})", c="lower({c})") + "1, 2",
+    "composed": TOTALS.format(t="{t}", c="{c} || ':' || item") + "1, 2",
+    "composed_buyers": BUYERS.format(t="{t}", c="{c} || ':' || item"),
+}
+FORMS: Views = {
+    **{name: (f"AS {query}", ALL) for name, query in AGGREGATES.items()},
+    **{f"{name}_rows": (DATAFLOW + query, ALL) for name, query in AGGREGATES.items()},
+    "objects": ("AS SELECT {t} AS t, json_build_object('c', {c}, 'i', item) AS v FROM $", LISTS),
+    "both_composed": ("AS SELECT ARRAY[{t}, item::TEXT] AS t, {c} || ':' || item AS c FROM $", ALL),
+    "stored": ("AS SELECT tenant AS t, cust, doc, meta FROM $ JOIN items USING (item)", ALL),
+    "spelled_rolled": (VIEWS["rolled"][0].format(t="upper({t})", c="lower({c})"), WHOLE_KEYS),
+    "spelled_arrays": (VIEWS["arrays"][0].format(t="lower({t})", c="{c}"), LISTS),
+    "filled_arrays": (VIEWS["arrays"][0].format(**FILLED), LISTS),
+    "converted_arrays": (daily("to_json(array_agg({c} ORDER BY at))"), LISTS),
+    "listed_objects": (daily("json_agg(json_build_object('c', {c}) ORDER BY at)"), LISTS),
+    "neighbours": (
+        FINAL + "WITH o AS (SELECT {t} AS t, {c} AS c, at FROM $) SELECT a.t, a.c, b.c AS d FROM o a"
+        " JOIN o b ON a.t = b.t AND b.at BETWEEN a.at AND a.at + INTERVAL '1 hour'",
+        ALL,
+    ),
+    "hashed_lag": (lagged("md5"), ALL),
+    "spelled_lag": (lagged("upper"), ALL),
+    "spelled_outer": (HASHED.replace("md5", "upper") + " LEFT JOIN items USING (item)", ALL),
+}
+
 
 class ErasedTenants(FoldCase):
     def start_with(self, node: Node, key: tuple[str, str], views: Views) -> str:
@@ -91,7 +123,7 @@ class ErasedTenants(FoldCase):
         self.views = {
             name: (rest.format(t=tenant, c=customer), read) for name, (rest, read) in views.items()
         }
-        columns = "(tenant TEXT, cust TEXT, doc JSON, item INT, at TIMESTAMPTZ NOT NULL)"
+        columns = "(tenant TEXT, cust TEXT, doc JSON, item INT, at TIMESTAMPTZ NOT NULL, meta JSON)"
         options = "partitions = 1, event_time = 'at'"
         node.sql(f"CREATE STREAM orders {columns} WITH ({options}, retention = '1 second')")
         node.sql(f"CREATE STREAM saved {columns} WITH ({options})")
@@ -107,9 +139,11 @@ class ErasedTenants(FoldCase):
         events = [("t1", ANN), ("t2", ANN), *[("t1", "bob"), ("t2", "cy")] * 2, ("clock", "x")]
         rows = []
         for minute, (owner, name) in enumerate(events):
-            doc = json.dumps({"org": {"id": owner}, "c": name})
+            doc = json.dumps({"org": {"id": owner}, "c": name, "t": "t1"})
             at = f"2020-01-0{3 if owner == 'clock' else 1} 12:0{minute}:00Z"
-            rows.append(f"('{owner}', '{name}', '{doc}', 1, '{at}')")
+            # The fields with the same names in the other document are no parts of the key.
+            meta = json.dumps({"t": owner, "c": "bob"})
+            rows.append(f"('{owner}', '{name}', '{doc}', 1, '{at}', '{meta}')")
         for stream in ("orders", "saved"):
             node.sql(f"INSERT INTO {stream} VALUES {', '.join(rows)}")
         until(partial(self.has_expired, node))
@@ -176,18 +210,40 @@ class ErasedTenants(FoldCase):
         self.assert_rows(node, f"SELECT n, d FROM rolled {alike}", (1, 1))
         self.assert_rows(node, "SELECT n, d FROM rolled WHERE c IS NULL", (8, 4), (8, 4))
 
-    def test_final_rows_lose_her_hash_and_refuse_a_spelling_that_names_share(self) -> None:
-        views = {"hashed": (lagged("md5"), ALL), "shouted": (lagged("upper"), ALL)}
+    def check_forms(self, key: tuple[str, str]) -> None:
+        self.start_with(Node(*FLAGS), key, FORMS)
+        self.assertTrue(files_with(self.node, ANN))
+        for _ in ("t1", "t2"):
+            self.erase()
+            self.assert_views()
+            self.condition = self.condition.replace("'t1'", "'t2'")
+        until(lambda: not any(files_with(self.node, it) for it in {ANN, ANN.lower(), ANN.upper()}))
+
+    def test_each_column_can_have_its_own_form(self) -> None:
+        self.check_forms(COLUMNS)
+
+    def test_each_field_can_have_its_own_document_and_form(self) -> None:
+        self.check_forms(DOCUMENTS)
+
+    def test_events_that_get_her_tenant_as_a_constant_stay_while_they_are_retained(self) -> None:
+        query = TOTALS.format(t="coalesce({t}, 't1')", c="{c}") + "1, 2"
+        views = {"fold": (f"AS {query}", ALL), "dataflow": (DATAFLOW + query, ALL)}
         node = Node(*FLAGS)
-        warnings = self.start_with(node, COLUMNS, views)
-        self.assertRegex(warnings, r'"shouted" will refuse .* \(tenant, cust\)')
-        self.assertNotIn('"hashed" will refuse', warnings)
-        self.assertIn('"shouted"', node.error(f"DELETE FROM orders WHERE {self.condition}"))
+        self.start_with(node, COLUMNS, views)
+        node.sql("ALTER STREAM orders SET (retention = '1 day')")
+        for stream in ("orders", "saved"):
+            node.sql(f"INSERT INTO {stream} VALUES (NULL, '{ANN}', NULL, 1, now())")
         self.assert_views()
-        node.sql("DROP MATERIALIZED VIEW shouted")
-        del self.views["shouted"]
+        self.assertEqual(self.erase().count("in another spelling"), len(views))
+        self.assert_views()
+
+    def test_a_constant_in_final_rows_refuses_only_the_key_that_equals_it(self) -> None:
+        node = Node(*FLAGS)
+        self.start_with(node, COLUMNS, {"filled": (daily("coalesce(min({c}), 'guest')"), ALL)})
+        error = node.error("DELETE FROM orders WHERE tenant = 't1' AND cust = 'guest'")
+        self.assertRegex(error, '"filled" .*as a constant')
         self.erase()
-        self.assert_views()
+        self.assert_rows(node, "SELECT t, v FROM filled ORDER BY t", ("t1", None), ("t2", ANN))
 
     def test_a_partition_that_tenants_share_keeps_her_namesake(self) -> None:
         node = Node(*FLAGS)
@@ -207,6 +263,7 @@ class ErasedTenants(FoldCase):
         tenants = ("t1", "t2")
         for tenant in tenants:
             node.sql(f"CREATE USER {tenant} PASSWORD '{PASSWORD}'")
+        self.assertIn("has no effect", node.noticed("GRANT DELETE ON orders TO t1")[1])
         for name in VIEWS:
             node.sql(f"GRANT SELECT ON {name} TO t1, t2")
             node.sql(f"CREATE POLICY own ON {name} USING (t = current_user)")
@@ -226,18 +283,17 @@ class ErasedTenants(FoldCase):
     def test_messages_say_what_stays_and_why_a_view_refuses(self) -> None:
         views = {
             "buyers": f"AS {BUYERS}",
-            "listed": daily("json_agg({c} ORDER BY at)"),
-            "merged": DATAFLOW + "SELECT coalesce({t}, 't1') AS t, {c} AS c FROM $",
             "obscured": DATAFLOW + "SELECT {t} AS t, regexp_replace({c}, 'a+', 'b') AS c FROM $",
+            "paired": FINAL + "SELECT a.tenant AS t, b.doc->>'c' AS c, b.tenant AS u, a.doc->>'c' AS d"
+            " FROM $ a JOIN $ b ON a.item = b.item AND a.at = b.at",
         }
         node = Node(*FLAGS)
         warnings = self.start_with(node, MIXED, {it: (views[it], ALL) for it in views})
-        for name in ("listed", "merged"):
-            self.assertRegex(warnings, rf"\"{name}\" will refuse .* \(tenant, doc->>'c'\)")
-        for name in ("listed", "merged", "obscured"):
+        self.assertRegex(warnings, r"\"paired\" will refuse .* \(tenant, doc->>'c'\)")
+        for name in ("obscured", "paired"):
             with self.subTest(name):
                 error = node.error(f"DELETE FROM orders WHERE {self.condition}")
-                self.assertRegex(error, f'"{name}" .*of one event')
+                self.assertRegex(error, f'"{name}" .*together in a recognizable form')
             node.sql(f"DROP MATERIALIZED VIEW {name}")
         self.assertRegex(self.erase(), r"Its keys \(tenant\) stay; .* names only tenant")
         _, notices = node.noticed("DELETE FROM orders WHERE doc->>'c' = 'cy'")

@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
-use alluvium_views::fold::{Derivation, Evaluate};
+use alluvium_views::fold::{Derivation, Evaluate, Fallbacks};
+use arrow::array::AsArray;
 use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{
-    BinaryExpr, CaseExpr, CastExpr, Column, Literal, lit,
+    BinaryExpr, CaseExpr, CastExpr, Column, IsNotNullExpr, IsNullExpr, Literal, lit,
 };
 use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, ScalarFunctionExpr};
@@ -128,6 +129,59 @@ pub(crate) fn choices(expr: &Expr) -> Option<Vec<usize>> {
         None => return None,
     };
     results.iter().map(|it| it.downcast_ref::<Column>().map(Column::index)).collect()
+}
+
+/// See [`Evaluate::fallbacks`].
+pub(crate) fn fallbacks(expr: &Expr) -> Fallbacks {
+    let mut found = Fallbacks { constants: Vec::new(), replace_only_nulls: true };
+    let mut pending = vec![expr];
+    while let Some(next) = pending.pop() {
+        if let Some(case) = next.downcast_ref::<CaseExpr>() {
+            found.constants.extend(results_of(case).into_iter().filter_map(literal_text));
+            found.replace_only_nulls &= is_null_replacement(case);
+        } else if let Some(function) = next.downcast_ref::<ScalarFunctionExpr>()
+            && CHOICES.contains(&function.name())
+        {
+            found.constants.extend(function.args().iter().filter_map(literal_text));
+            found.replace_only_nulls &= matches!(function.name(), "coalesce" | "nvl")
+                && function.args().iter().skip(1).all(is_literal);
+        }
+        pending.extend(next.children());
+    }
+    found
+}
+
+/// Returns true for `CASE WHEN x IS NOT NULL THEN x ELSE constant END` and its mirror.
+fn is_null_replacement(case: &CaseExpr) -> bool {
+    let (None, Some((condition, _))) = (case.expr(), case.when_then_expr().first()) else {
+        return false;
+    };
+    let results = results_of(case);
+    if let Some(test) = condition.downcast_ref::<IsNotNullExpr>() {
+        return without_casts(test.arg()) == without_casts(results[0])
+            && results.into_iter().skip(1).all(is_literal);
+    }
+    match (condition.downcast_ref::<IsNullExpr>(), case.when_then_expr(), case.else_expr()) {
+        (Some(test), [(_, constant)], Some(value)) => {
+            is_literal(constant) && without_casts(test.arg()) == without_casts(value)
+        }
+        _ => false,
+    }
+}
+
+fn without_casts(expr: &Expr) -> &Expr {
+    expr.downcast_ref::<CastExpr>().map_or(expr, |cast| without_casts(cast.expr()))
+}
+
+fn is_literal(expr: &Expr) -> bool {
+    without_casts(expr).is::<Literal>()
+}
+
+/// Returns the text of a literal, unless it is null.
+fn literal_text(expr: &Expr) -> Option<String> {
+    let value = without_casts(expr).downcast_ref::<Literal>()?.value().to_array().ok()?;
+    let text = arrow::compute::cast(&value, &DataType::Utf8).ok()?;
+    text.as_string::<i32>().iter().next()?.map(str::to_owned)
 }
 
 /// See [`Evaluate::json_column`].

@@ -100,13 +100,13 @@ pub(crate) fn over_fields(
 ) -> Option<OverFields> {
     let mut found = Vec::new();
     let expr = replace_fields(expr, width, &mut found)?;
-    let column = found.first()?.column;
-    let reads_more = collect_columns(&expr).iter().any(|read| read.index() == column);
-    if reads_more || found.iter().any(|field| field.column != column) {
+    let is_document = |read: &Column| found.iter().any(|field| field.column == read.index());
+    if found.is_empty() || collect_columns(&expr).iter().any(is_document) {
         return None;
     }
-    let fields = found.into_iter().enumerate().map(|(index, it)| (field_name(index), it.path));
-    Some(OverFields { expression: compile(expr), column, fields: fields.collect() })
+    let fields =
+        found.into_iter().enumerate().map(|(index, it)| (field_name(index), it.column, it.path));
+    Some(OverFields { expression: compile(expr), fields: fields.collect() })
 }
 
 /// Replaces the text of each field by the column at `width` plus its index in `found`.

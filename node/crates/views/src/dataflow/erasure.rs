@@ -22,7 +22,6 @@ use super::changes::Changes;
 use super::codec::RowCodec;
 use super::context::{Context, Limits, StepError};
 use super::deferred::Deferred;
-use super::erasure_columns::Finder;
 use super::erasure_frames::Edge;
 use super::erasure_keys::{HashKey, Keys, retracted};
 use super::erasure_mentions::Mention;
@@ -231,10 +230,8 @@ impl Eraser {
         let erased = each.map(|(batch, source)| match self.sources.get(&source) {
             Some(_) if self.plan.rereads => Ok(batch.clone()),
             Some(key) if !key.is_empty() => {
-                let copies = vec![key.iter().copied().map(usize::from).collect()];
-                let form = self.plan.source_form();
-                let finder = Finder { copies, form, is_total: true, tag: None };
-                filter_record_batch(batch, &self.keys.find(&finder, batch.columns())?.into())
+                let copy = self.plan.source_copy(key);
+                filter_record_batch(batch, &self.keys.find_copy(&copy, batch.columns())?.into())
             }
             _ => Ok(batch.slice(0, 0)),
         });

@@ -1,9 +1,8 @@
 //! Recognizes erased keys in rows, by their hashes.
 //!
-//! A key has several *forms*. Form 0 is the key itself, and each other is a
-//! [spelling](crate::fold::Derivation) of it, such as its lower case, or a value that has it.
-//! The number of the form is part of the hash, so that the lower case of one key is not taken
-//! for another key.
+//! The hash of a key covers the numbers of its [forms](super::erasure_forms), so that the lower case
+//! of one key is not taken for another key. If some parts are within composed values, the hash of
+//! the others starts a [chain](crate::fold::Embedding) through those.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,11 +14,11 @@ use arrow::error::ArrowError;
 use arrow::row::{RowConverter, SortField};
 
 use super::changes::Changes;
-use super::erasure_columns::{Finder, Form, Forms, WIDE_FORM};
 use super::erasure_documents::texts_at;
+use super::erasure_finders::{Finder, KeyCopy};
+use super::erasure_forms::{Form, Forms, Widening};
 use super::erasure_listings::Listing;
 use crate::floats::canonical;
-use crate::fold::spell;
 
 /// Computes the hash of an encoded key.
 pub type HashKey = fn(&[u8]) -> KeyHash;
@@ -30,27 +29,18 @@ pub(super) struct Keys {
     pub hashes: BTreeSet<KeyHash>,
     pub hash: HashKey,
     pub forms: Forms,
-    /// True if the erasure is [widened](super::erasure_trace).
-    pub is_widened: bool,
+    pub widening: Option<Widening>,
     /// The values of the [tags](super::erasure_tags).
     pub tags: Vec<ArrayRef>,
     pub listings: Vec<Listing>,
 }
 
-/// Returns the hash of each row of some columns, which have a key in this form.
-pub(super) fn key_hashes(
-    columns: &[ArrayRef],
-    form: usize,
-    hash: HashKey,
-) -> Result<Vec<KeyHash>, ArrowError> {
+/// Returns the hash of each row of some columns.
+pub(super) fn key_hashes(columns: &[ArrayRef], hash: HashKey) -> Result<Vec<KeyHash>, ArrowError> {
     let fields = columns.iter().map(|column| SortField::new(column.data_type().clone()));
     let columns = Vec::from_iter(columns.iter().map(canonical));
     let rows = RowConverter::new(fields.collect())?.convert_columns(&columns)?;
-    let hashes = rows.iter().map(|row| hash(row.data()));
-    if form == 0 {
-        return Ok(hashes.collect());
-    }
-    Ok(hashes.map(|plain| hash(&[&plain[..], &(form as u64).to_le_bytes()].concat())).collect())
+    Ok(rows.iter().map(|row| hash(row.data())).collect())
 }
 
 impl Keys {
@@ -58,8 +48,7 @@ impl Keys {
     pub fn find(&self, finder: &Finder, columns: &[ArrayRef]) -> Result<Vec<bool>, ArrowError> {
         let mut found = vec![false; columns.first().map_or(0, Array::len)];
         for copy in &finder.copies {
-            let key = Vec::from_iter(copy.iter().map(|column| Arc::clone(&columns[*column])));
-            for (found, is_erased) in found.iter_mut().zip(self.are_erased(&key, finder.form)?) {
+            for (found, is_erased) in found.iter_mut().zip(self.find_copy(copy, columns)?) {
                 *found |= is_erased;
             }
         }
@@ -82,34 +71,87 @@ impl Keys {
         changes.take(&Vec::from_iter(rows.map(|(row, _)| row)))
     }
 
-    /// Returns for each row whether these columns have an erased key in this form.
-    pub fn are_erased(&self, key: &[ArrayRef], form: usize) -> Result<Vec<bool>, ArrowError> {
-        match form.checked_sub(1).map(|it| &self.forms[it]) {
-            Some(Form::Embedded(embedding)) => {
-                let search = embedding.search((form as u16, 0), self.hash);
-                return Ok(search.find(&key[0], &self.hashes));
+    /// Like [`Keys::find`], for one copy of the key.
+    pub fn find_copy(&self, copy: &KeyCopy, columns: &[ArrayRef]) -> Result<Vec<bool>, ArrowError> {
+        let key = copy.columns.iter().map(|column| Arc::clone(&columns[*column]));
+        self.are_erased(key.collect(), &copy.forms)
+    }
+
+    /// Returns for each row whether these columns have an erased key in these forms.
+    pub fn are_erased(
+        &self,
+        mut key: Vec<ArrayRef>,
+        forms: &[usize],
+    ) -> Result<Vec<bool>, ArrowError> {
+        // Read the fields of documents.
+        for (part, form) in forms.iter().enumerate() {
+            if let Some(Form::Document(paths)) = self.forms.get(*form) {
+                key[part] = texts_at(&key[part], &paths[part])?;
             }
-            Some(Form::Document(paths)) => {
-                let mut parts = key.to_vec();
-                for (part, path) in parts.iter_mut().zip(paths) {
-                    *part = texts_at(part, path)?;
-                }
-                return self.are_erased(&parts, 0);
-            }
-            Some(Form::Spelled(..) | Form::SpelledPart { .. }) | None => {}
         }
-        let hashes = key_hashes(key, form, self.hash)?;
-        let mut found = Vec::from_iter(hashes.iter().map(|hash| self.hashes.contains(hash)));
-        if form == 0
-            && self.is_widened
-            && let Form::Spelled(_, spelling) = &self.forms[WIDE_FORM - 1]
-        {
-            for row in (0..found.len()).filter(|row| key[0].is_valid(*row)) {
-                let Some(spelled) = spell(&**spelling, &key[0].slice(row, 1)) else { continue };
-                found[row] |= self.are_erased(&[spelled], WIDE_FORM)?[0];
+        let forms = self.hashed_forms(forms);
+        let mut found = self.have_hashes(&key, &forms)?;
+
+        // A widened erasure also finds the plain keys that it spells like an erased one.
+        if let Some((wide, forms)) = self.widening.zip(self.widened(&forms)) {
+            for row in (0..found.len()).filter(|row| key[wide.part].is_valid(*row)) {
+                let mut own = Vec::from_iter(key.iter().map(|part| part.slice(row, 1)));
+                let Some(spelled) = self.forms.convert(wide.form, &own[wide.part]) else {
+                    continue;
+                };
+                own[wide.part] = spelled;
+                found[row] |= self.have_hashes(&own, &forms)?[0];
             }
         }
         Ok(found)
+    }
+
+    /// Returns the forms under which a key is hashed. The field of a document counts as plain.
+    pub fn hashed_forms(&self, forms: &[usize]) -> Vec<usize> {
+        let is_document = |form: usize| matches!(self.forms.get(form), Some(Form::Document(_)));
+        forms.iter().map(|form| if is_document(*form) { 0 } else { *form }).collect()
+    }
+
+    /// Returns the further forms by which a widened erasure compares a key with these.
+    pub fn widened(&self, forms: &[usize]) -> Option<Vec<usize>> {
+        let wide = self.widening.filter(|wide| forms[wide.part] == 0)?;
+        let mut forms = forms.to_vec();
+        forms[wide.part] = wide.form;
+        Some(forms)
+    }
+
+    /// Returns for each row the hash of the forms, and of the parts outside composed values.
+    pub fn starts(&self, key: &[ArrayRef], forms: &[usize]) -> Result<Vec<KeyHash>, ArrowError> {
+        let outside = key.iter().zip(forms).filter(|it| self.forms.embedding(*it.1).is_none());
+        let outside = Vec::from_iter(outside.map(|(part, _)| Arc::clone(part)));
+        let hashes = if outside.is_empty() {
+            vec![(self.hash)(&[]); key[0].len()]
+        } else {
+            key_hashes(&outside, self.hash)?
+        };
+        if forms.iter().all(|form| *form == 0) {
+            return Ok(hashes);
+        }
+        let salt = Vec::from_iter(forms.iter().flat_map(|form| (*form as u64).to_le_bytes()));
+        Ok(hashes.iter().map(|plain| (self.hash)(&[&plain[..], &salt].concat())).collect())
+    }
+
+    /// Returns for each row whether the hash of its key, or the end of a chain, is an erased one.
+    fn have_hashes(&self, key: &[ArrayRef], forms: &[usize]) -> Result<Vec<bool>, ArrowError> {
+        let parts = key.iter().zip(forms);
+        let composed =
+            Vec::from_iter(parts.filter_map(|it| Some((it.0, self.forms.embedding(*it.1)?))));
+        let found = self.starts(key, forms)?.into_iter().enumerate().map(|(row, start)| {
+            if !self.hashes.contains(&start) {
+                return false;
+            }
+            let mut links = BTreeSet::from([start]);
+            for (values, embedding) in &composed {
+                links = embedding.follow((values, row), links, &self.hashes, self.hash);
+            }
+            !links.is_empty()
+        });
+        Ok(found.collect())
     }
 }
 

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::erasure_columns::{Trace, Value};
+use super::erasure_finders::KeyCopy;
 use super::erasure_keys::Keys;
 use super::erasure_mentions::Share;
 use crate::aggregate::{AggregateCall, Class, StateError};
@@ -27,7 +28,7 @@ pub(super) struct Listing {
     pub kind: ListingKind,
     /// The part of the key that is listed.
     pub part: usize,
-    /// The [form](super::erasure_keys) of those keys, and its type.
+    /// The [form](super::erasure_forms) of those keys, and its type.
     pub form: usize,
     pub key_type: DataType,
 }
@@ -53,7 +54,7 @@ pub(super) struct ListedColumn {
     /// The index of the listing.
     pub listing: usize,
     /// The columns of the key: this one for an item, and others for parts such as its tenant.
-    pub key: Vec<usize>,
+    pub key: KeyCopy,
 }
 
 /// The search for erased keys among the items in a [`ListedColumn`].
@@ -137,14 +138,14 @@ impl Search<'_> {
     /// Returns for each item whether it is erased. `rows` has the number of the row of each.
     fn are_erased(&self, items: &ArrayRef, rows: Vec<u32>) -> Result<Vec<bool>, ArrowError> {
         let rows = UInt32Array::from(rows);
-        let key = self.place.key.iter().map(|column| {
+        let key = self.place.key.columns.iter().map(|column| {
             if *column == self.place.column {
                 cast(items, &self.listing.key_type)
             } else {
                 take(&self.columns[*column], &rows, None)
             }
         });
-        self.keys.are_erased(&key.collect::<Result<Vec<_>, _>>()?, self.listing.form)
+        self.keys.are_erased(key.collect::<Result<_, _>>()?, &self.place.key.forms)
     }
 
     fn remove_items(&self, lists: &ListArray) -> Edited {

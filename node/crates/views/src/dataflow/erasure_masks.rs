@@ -34,8 +34,13 @@ impl Trace {
     /// Returns the parts that a row may have while another is masked, given all masks so far.
     pub fn lone_parts(&self, masks: &[Mask]) -> Vec<usize> {
         let masks_of = |part: usize| Vec::from_iter(masks.iter().filter(|it| it.part == part));
-        let is_masked = |part: usize| self.columns.contains(&Value::Masked(part));
-        let unmasked = self.columns.iter().copied().filter(|it| !matches!(it, Value::Masked(_)));
+        let is_masked = |part: usize| {
+            self.columns
+                .iter()
+                .any(|it| matches!(*it, Value::Masked { part: own, .. } if own == part))
+        };
+        let unmasked =
+            self.columns.iter().copied().filter(|it| !matches!(it, Value::Masked { .. }));
         let unmasked = self.with(unmasked).present_parts();
         let implies = |part: usize, other: usize| {
             !unmasked.contains(&part)
@@ -52,13 +57,20 @@ impl Graph {
     /// Returns the masks that a projection of the node `input` adds.
     pub(super) fn masks(
         &self,
-        input: NodeId,
+        (input, rows): (NodeId, &Trace),
         columns: &[Arc<dyn Evaluate>],
         output: &Trace,
     ) -> Vec<Mask> {
         let masks = columns.iter().zip(&output.columns).filter_map(|(expression, value)| {
-            let Value::Masked(part) = *value else { return None };
-            let is_nested = expression.unmasked()?.unmasked().is_some();
+            let Value::Masked { part, .. } = value.owned() else { return None };
+            let Some(shown) = expression.unmasked() else {
+                // A copy, a spelling or a `coalesce` of a masked part hides it in no further rows.
+                let mut read = rows.columns.iter().enumerate().filter(|it| expression.reads(it.0));
+                let was_masked = read.any(|it| matches!(it.1.owned(), Value::Masked { .. }));
+                let hides = expression.fallbacks().is_some_and(|it| !it.replace_only_nulls);
+                return (hides || !was_masked).then_some(Mask { part, sets: None });
+            };
+            let is_nested = shown.fallbacks().is_some_and(|it| !it.replace_only_nulls);
             let condition = expression.mask().filter(|_| !is_nested);
             Some(Mask { part, sets: condition.and_then(|it| self.sets_where(input, &*it)) })
         });

@@ -6,7 +6,6 @@
 //! then, so no later change refers to a row that was blanked.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, BooleanArray};
 use arrow::compute::{nullif, or};
@@ -14,6 +13,7 @@ use arrow::error::ArrowError;
 
 use super::changes::Changes;
 use super::erasure_columns::{Trace, Value};
+use super::erasure_finders::KeyCopy;
 use super::erasure_keys::{Keys, retracted};
 use super::erasure_listings::{ListedColumn, Listing};
 use super::erasure_plan::ErasurePlan;
@@ -54,6 +54,8 @@ pub(super) enum Share {
     Beside,
     /// As [`Value::Key`].
     Key { part: usize, form: usize, is_total: bool },
+    /// As [`Value::Masked`].
+    Masked { part: usize, form: usize },
     /// The key among others, in the [listing](super::erasure_listings) with this index.
     Listed(usize),
     /// As [`Value::Computed`].
@@ -63,14 +65,20 @@ pub(super) enum Share {
 /// The columns of one origin.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Mention {
-    /// The columns of each copy of the key, and its form.
-    keys: Vec<(Vec<usize>, usize)>,
+    keys: Vec<KeyCopy>,
     /// The columns that list keys.
     listed: Vec<ListedColumn>,
     /// The columns that become null if any of those has an erased key.
     beside: Vec<usize>,
     /// The columns of both sides of a full join. A row in which all have become null goes.
     pair: Vec<usize>,
+}
+
+impl Mention {
+    /// Returns the copies of the key, and those that the items of lists give.
+    pub fn copies(&self) -> impl Iterator<Item = &KeyCopy> {
+        self.keys.iter().chain(self.listed.iter().map(|listed| &listed.key))
+    }
 }
 
 impl Origin {
@@ -117,7 +125,7 @@ impl Trace {
                 plan.kept_parts.extend(parts);
             } else {
                 plan.kept_parts.extend(alone.lone_parts(&plan.masks));
-                mentions.push(self.mention(origin, &alone).ok_or(KEEPS_VALUES)?);
+                mentions.push(self.mention(origin, &alone, &plan.listings).ok_or(KEEPS_VALUES)?);
             }
         }
         Ok(mentions)
@@ -144,7 +152,7 @@ impl Trace {
     }
 
     /// Returns the columns of an origin, unless some value with the key would be missed.
-    fn mention(&self, origin: Origin, alone: &Trace) -> Option<Mention> {
+    fn mention(&self, origin: Origin, alone: &Trace, listings: &[Listing]) -> Option<Mention> {
         let mut mention = Mention::default();
         let mut needs_finder = false;
         for (column, value) in self.columns.iter().enumerate() {
@@ -155,10 +163,10 @@ impl Trace {
             match share {
                 _ if own != origin => {}
                 Share::Key { form, .. } if self.parts == 1 => {
-                    mention.keys.push((vec![column], form));
+                    mention.keys.push(KeyCopy::of([(column, form)]));
                 }
                 Share::Listed(listing) => {
-                    for key in self.listed_keys(column, alone)? {
+                    for key in self.listed_keys(column, &listings[listing], alone)? {
                         mention.listed.push(ListedColumn { column, listing, key });
                     }
                 }
@@ -170,12 +178,12 @@ impl Trace {
         }
         if needs_finder {
             // Only a masked part keeps a finder of several columns from being total.
-            let finder = alone.finder().filter(|it| it.is_total || 1 < it.copies[0].len())?;
+            let finder = alone.finder().filter(|it| it.is_total || it.has_parts())?;
             if self.parts != 1 && !mention.listed.is_empty() {
                 return None;
             }
             if self.parts != 1 {
-                mention.keys.extend(finder.copies.into_iter().map(|copy| (copy, finder.form)));
+                mention.keys.extend(finder.copies);
             }
         }
         // The tag of a row says nothing about the events that it mentions.
@@ -183,19 +191,15 @@ impl Trace {
     }
 
     /// Returns the lists of columns that make a whole key of each item in a column.
-    fn listed_keys(&self, column: usize, alone: &Trace) -> Option<Vec<Vec<usize>>> {
+    fn listed_keys(&self, column: usize, listing: &Listing, alone: &Trace) -> Option<Vec<KeyCopy>> {
         if self.parts == 1 {
-            return Some(vec![vec![column]]);
+            return Some(vec![KeyCopy::of([(column, listing.form)])]);
         }
         let values = alone.columns.iter().enumerate().map(|(index, value)| {
             let is_needed = index == column || self.columns[index].origin().is_none();
             if is_needed { *value } else { Value::Other }
         });
-
-        // A listing is searched by the form of its items, so no other part may be spelled.
-        let finder = alone.with(values).finder()?;
-        matches!(alone.columns[column], Value::Key { form, .. } if form == finder.form)
-            .then_some(finder.copies)
+        Some(alone.with(values).finder()?.copies)
     }
 }
 
@@ -229,10 +233,9 @@ impl Keys {
     ) -> Result<BooleanArray, ArrowError> {
         // Remove the keys.
         let mut changed = BooleanArray::from(vec![false; columns[0].len()]);
-        for (copy, form) in &mention.keys {
-            let key = Vec::from_iter(copy.iter().map(|column| Arc::clone(&columns[*column])));
-            let found = self.are_erased(&key, *form)?.into();
-            if let [column] = copy[..] {
+        for copy in &mention.keys {
+            let found = self.find_copy(copy, columns)?.into();
+            if let [column] = copy.columns[..] {
                 columns[column] = nullif(&columns[column], &found)?;
             }
             changed = or(&changed, &found)?;

@@ -1,28 +1,20 @@
 //! What an erasure does to the state of one graph. [`super::erasure_trace`] decides that.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::slice::from_ref;
 
 use alluvium_core::lineage::KeyHash;
 use arrow::array::ArrayRef;
-use arrow::compute::cast;
 
-use super::erasure_columns::{DOCUMENT_FORM, Finder, Form, Forms};
-use super::erasure_keys::{HashKey, Keys, key_hashes};
+use super::erasure_finders::{Finder, KeyCopy};
+use super::erasure_forms::{DOCUMENT_FORM, Forms, Widening};
+use super::erasure_keys::{HashKey, Keys};
 use super::erasure_listings::Listing;
 use super::erasure_masks::Mask;
 use super::erasure_mentions::Mention;
 use super::erasure_replay::Route;
-use super::erasure_trace::{KEEPS_VALUES, Obstacle};
 use super::graph::NodeId;
 use super::purge::Purge;
 use super::schedule::SchedulePart;
-use crate::fold::spell;
-
-const HAS_LONG_KEY: Obstacle = "has the key within a larger value, and can find it there only if \
-                                it is an integer or a text of up to 512 bytes";
-const IS_DEFAULT: Obstacle = "has the key as the default of a lag or lead, so it cannot tell where \
-                              that shows a deleted event";
 
 /// The tasks of an erasure, and their effects.
 #[derive(Debug, Default)]
@@ -37,8 +29,7 @@ pub struct ErasurePlan {
     pub remainder: Remainder,
     /// The further sources whose events must be read again, for an outer join before a union.
     pub reread_sources: BTreeSet<usize>,
-    /// True if the erasure is [widened](super::erasure_trace).
-    pub(super) is_widened: bool,
+    pub(super) widening: Option<Widening>,
     /// True if the result depends on the position of the copy.
     pub(super) is_positional: bool,
     pub(super) tasks: Vec<Task>,
@@ -160,30 +151,16 @@ pub(super) enum Guard {
 }
 
 impl ErasurePlan {
-    /// Returns true if each form is a value, such as JSON, in which no key looks like another.
-    #[must_use]
-    pub fn has_exact_forms(&self) -> bool {
-        self.forms.iter().all(|form| match form {
-            Form::Spelled(..) | Form::SpelledPart { .. } => false,
-            Form::Embedded(place) => place.is_exact(),
-            Form::Document(_) => true,
-        })
-    }
-
     /// Returns true if the erasure looks for keys.
     #[must_use]
     pub fn has_tasks(&self) -> bool {
         !self.tasks.is_empty()
     }
 
-    /// Returns the form in which the sources have the key.
-    pub(super) fn source_form(&self) -> usize {
-        if self.fields() == 0 { 0 } else { DOCUMENT_FORM }
-    }
-
-    /// Returns the number of parts of the key that are fields of JSON.
-    pub(super) fn fields(&self) -> usize {
-        if let Some(Form::Document(paths)) = self.forms.first() { paths.len() } else { 0 }
+    /// Returns the key as a source has it in these columns.
+    pub(super) fn source_copy(&self, columns: &[u16]) -> KeyCopy {
+        let form = |part: usize| if part < self.forms.paths().len() { DOCUMENT_FORM } else { 0 };
+        KeyCopy::of(columns.iter().enumerate().map(|(part, it)| (usize::from(*it), form(part))))
     }
 
     /// Records that some state is not searched for all rows of the erased events.
@@ -197,63 +174,9 @@ impl ErasurePlan {
             hashes,
             hash,
             forms: self.forms.clone(),
-            is_widened: self.is_widened,
+            widening: self.widening,
             tags: self.tags.clone(),
             listings: self.listings.clone(),
         }
-    }
-
-    /// Returns the hashes of all forms of some keys, given one array for each of their columns.
-    ///
-    /// # Errors
-    /// Returns why one of these keys cannot be found.
-    pub fn hashes(&self, keys: &[ArrayRef], hash: HashKey) -> Result<BTreeSet<KeyHash>, Obstacle> {
-        let hashed = |key: &[ArrayRef], form| key_hashes(key, form, hash).or(Err(KEEPS_VALUES));
-        let mut hashes = BTreeSet::from_iter(hashed(keys, 0)?);
-
-        // Each form has a list of keys, and each of those has one value for each part.
-        let key_at = |row: usize| Vec::from_iter(keys.iter().map(|part| part.slice(row, 1)));
-        let mut forms = vec![Vec::from_iter((0..keys[0].len()).map(key_at))];
-        for form in &self.forms {
-            let mut values: Vec<Vec<ArrayRef>> = Vec::new();
-            match form {
-                Form::Spelled(earlier, spelling) => {
-                    let each = forms[*earlier].iter().filter_map(|it| spell(&**spelling, &it[0]));
-                    values.extend(each.map(|value| vec![value]));
-                }
-                Form::SpelledPart { part, earlier, input, spelling } => {
-                    for mut key in forms[*earlier].clone() {
-                        let value = cast(&key[*part], input).or(Err(KEEPS_VALUES))?;
-                        let Some(value) = spell(&**spelling, &value) else { continue };
-                        key[*part] = value;
-                        values.push(key);
-                    }
-                }
-                Form::Document(_) => {}
-                Form::Embedded(embedding) => {
-                    let place = (forms.len() as u16, 0);
-                    hashes.extend(embedding.hashes(keys, place, hash).ok_or(HAS_LONG_KEY)?);
-                }
-            }
-            for value in &values {
-                hashes.extend(hashed(value.as_slice(), forms.len())?);
-            }
-            forms.push(values);
-        }
-
-        // An open row that shows a default would be taken for a final one that mentions the key.
-        let erased = self.keys(hashes, hash);
-        for (part, form, default) in &self.defaults {
-            let own = hashed(from_ref(default), *form)?[0];
-            let found = erased.are_erased(from_ref(default), *form).or(Err(KEEPS_VALUES))?;
-            let mut is_key = found[0];
-            for value in forms[*form].iter().filter_map(|key| key.get(*part)) {
-                is_key |= hashed(from_ref(value), *form)?[0] == own;
-            }
-            if is_key {
-                return Err(IS_DEFAULT);
-            }
-        }
-        Ok(erased.hashes)
     }
 }

@@ -16,7 +16,7 @@ use super::changes::Changes;
 use super::context::{Context, StepError};
 use super::deferred::Deferred;
 use super::erasure::Eraser;
-use super::erasure_columns::Finder;
+use super::erasure_finders::Finder;
 use super::erasure_plan::{Guard, Port};
 use super::graph::{Graph, NodeId, Operator};
 use super::group::Group;

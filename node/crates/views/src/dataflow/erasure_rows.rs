@@ -68,7 +68,7 @@ impl Graph {
         for (node, inputs) in joins.map(|(id, node)| (id, node.inputs.clone())).chain([result]) {
             for (input, from) in inputs.into_iter().enumerate() {
                 let mut counts = BTreeMap::new();
-                for row in key_hashes(outputs[from].rows.columns(), 0, hash)? {
+                for row in key_hashes(outputs[from].rows.columns(), hash)? {
                     let count = counts.entry(row).or_insert(0);
                     hashes.insert(copy_hash(&row, (node, input), *count, hash));
                     *count += 1;
@@ -101,7 +101,7 @@ impl Keys {
     ) -> Result<Changes, StepError> {
         let mut rows = Vec::new();
         let mut weights = Vec::new();
-        for (index, row) in key_hashes(stored.rows.columns(), 0, self.hash)?.iter().enumerate() {
+        for (index, row) in key_hashes(stored.rows.columns(), self.hash)?.iter().enumerate() {
             let of_copy = |copy: i64| copy_hash(row, place, copy, self.hash);
             let copies = stored.weights[index];
             let erased =

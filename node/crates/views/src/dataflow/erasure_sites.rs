@@ -15,7 +15,8 @@
 use std::collections::BTreeMap;
 use std::iter::repeat_n;
 
-use super::erasure_columns::{Finder, Flow, Trace, Value};
+use super::erasure_columns::{Flow, Trace, Value};
+use super::erasure_finders::Finder;
 use super::erasure_mentions::{Origin, OriginKind};
 use super::erasure_plan::{Action, ErasureEffect, Guard, Port, Remainder, Task};
 use super::erasure_replay::routes;
@@ -43,7 +44,7 @@ impl Tracer<'_> {
     pub(super) fn actions(&mut self, port: Port, rows: &Trace) -> Result<Vec<Action>, Obstacle> {
         let mut actions = Vec::new();
         if let Some(finder) = self.search(rows)? {
-            self.note(ErasureEffect::Rows, &finder);
+            self.note(ErasureEffect::Rows, rows, &finder);
             self.guard(port, rows, Guard::Erased(finder.clone()));
             actions.push(Action::Retract(finder));
         }
@@ -86,12 +87,12 @@ impl Tracer<'_> {
     }
 
     /// Records the effects of a search.
-    fn note(&mut self, effect: ErasureEffect, finder: &Finder) {
+    fn note(&mut self, effect: ErasureEffect, rows: &Trace, finder: &Finder) {
         self.plan.effects.insert(effect);
         if !finder.is_total {
             self.plan.leave(Remainder::Exceptions);
         }
-        if ![0, self.plan.source_form()].contains(&finder.form) || self.plan.is_widened {
+        if !rows.finds_plainly(finder) || rows.widening.is_some() {
             self.plan.effects.insert(ErasureEffect::Spelled);
             self.plan.rereads = true;
         }
@@ -126,7 +127,7 @@ impl Tracer<'_> {
                 continue;
             }
             match (first, prefix.finder()) {
-                (Action::Retract(own), Some(finder)) if rows.are_alike(own.form, finder.form) => {
+                (Action::Retract(own), Some(finder)) if rows.find_alike(own, &finder) => {
                     let map = Map::Prefixes(index);
                     self.last_tasks.push(Task::Purge(Purge { node, map, finder }));
                 }
@@ -255,7 +256,7 @@ impl Tracer<'_> {
             if !call.lists_values() {
                 return Err(KEEPS_VALUES);
             }
-            self.note(ErasureEffect::Values, &finder);
+            self.note(ErasureEffect::Values, input, &finder);
             if call.forgets() {
                 self.note_forgotten(input);
                 self.plan.is_positional = true;
@@ -337,6 +338,8 @@ impl Tracer<'_> {
         }
 
         let both_lose = has_both && sides.iter().all(|(_, rows)| rows.reveals_own());
+        let is_inner = !is_optional(0) && !is_optional(1);
+        let unjoined = unjoined_part(join, &sides).filter(|_| is_inner);
         for (side, rows) in &sides {
             let input = &join.inputs[*side];
             let is_shown = join.shows_pairs || input.unpaired != UnpairedRows::Never;
@@ -347,7 +350,12 @@ impl Tracer<'_> {
             let shown = &rows.columns[..if is_shown { input.width } else { 0 }];
             let start = if join.shows_pairs { side * join.inputs[0].width } else { 0 };
             for (own, value) in output.columns[start..].iter_mut().zip(shown) {
-                *own = if is_total { *value } else { value.in_some_rows() };
+                *own = match unjoined.zip(rows.part_in(*value)) {
+                    _ if is_total => *value,
+                    Some((unjoined, part)) if part != unjoined => *value,
+                    Some(_) => rows.mask(*value).unwrap_or(*value),
+                    None => value.in_some_rows(),
+                };
             }
         }
         if let [(side, rows)] = &sides[..]
@@ -417,6 +425,20 @@ impl Tracer<'_> {
     }
 }
 
+/// Returns the only part of a key of several on which two inputs are not joined. The others, such as
+/// the tenant, are then those of both events of a pair.
+fn unjoined_part(join: &Join, sides: &[(usize, Trace)]) -> Option<usize> {
+    let [(_, left), (_, right)] = sides else { return None };
+    let mut parts = Vec::from_iter(0..left.parts);
+    for (one, other) in join.inputs[0].key_columns().into_iter().zip(join.inputs[1].key_columns()) {
+        let value = left.columns[one];
+        if matches!(value, Value::Key { is_total: true, .. }) && value == right.columns[other] {
+            parts.retain(|part| Some(*part) != left.part_in(value));
+        }
+    }
+    (parts.len() == 1 && 1 < left.parts).then(|| parts[0])
+}
+
 /// Marks the columns of a join's other input that equal the key in every pair with `rows`.
 fn add_equal_columns(join: &Join, side: usize, rows: &Trace, output: &mut Trace) {
     let (input, other) = (&join.inputs[side], &join.inputs[1 - side]);
@@ -426,7 +448,7 @@ fn add_equal_columns(join: &Join, side: usize, rows: &Trace, output: &mut Trace)
         let value = rows.columns[own];
         // A key of several columns is found only if every copy of it is in all its rows.
         let can_be_found = is_always_paired || rows.parts == 1;
-        if matches!(value, Value::Key { .. } | Value::Masked(_))
+        if matches!(value, Value::Key { .. } | Value::Masked { .. })
             && equal < other.width
             && can_be_found
         {

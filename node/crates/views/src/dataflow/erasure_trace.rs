@@ -9,19 +9,20 @@
 //! depend on the erased ones, the second retracts what is still open, and one copy erases for all.
 //!
 //! If some state has the key only as `lower(key)` and earlier state has it as it is, they would
-//! lose different rows. The last attempts are therefore *widened*: all state compares keys by one
-//! spelling, and the other keys with that spelling get their retained events back.
+//! lose different rows. The last attempts are therefore *widened*: all state compares one part of
+//! the key by one spelling, and the other keys with that spelling get their retained events back.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use alluvium_core::meta::erasures::KeyColumns;
+use arrow::datatypes::DataType;
 
-use super::erasure_columns::{DOCUMENT_FORM, Flow, Form, Trace, Value};
+use super::erasure_columns::{Flow, Trace, Value};
+use super::erasure_forms::{DOCUMENT_FORM, Form, Spelling, Widening};
 use super::erasure_plan::{ErasureEffect, ErasurePlan, Guard, Port, Remainder, Task};
 use super::erasure_unions::MIXES_ROWS;
 use super::graph::{Graph, NodeId, Operator};
-use crate::fold::{Derivation, Evaluate, is_measurement};
+use crate::fold::{Derivation, is_measurement};
 
 /// The reason for which a view cannot follow a `DELETE`. It completes "the view …".
 pub type Obstacle = &'static str;
@@ -29,12 +30,10 @@ pub type Obstacle = &'static str;
 pub(super) const KEEPS_VALUES: Obstacle = "may have deleted values in its state, but cannot search \
      for them: it does not store them in a recognizable form";
 const KEEPS_PARTS: Obstacle = "may have deleted values in its state, but cannot search for them: \
-     it finds a key of several columns or fields only where they are of one event, and at most \
-     one is in another spelling, such as lower case, which it has from the first place that \
-     stores it; a condition on one of them may be accepted, but erases that value whatever the \
-     others are, as for every tenant";
+     it does not store the columns of the condition together in a recognizable form";
+const HAS_MANY_FIELDS: Obstacle = "cannot search for a key of more than 64 fields of JSON";
 const NEEDS_KEYS: Obstacle = "may have deleted values in its state, but cannot search for them: \
-     that needs a condition with = or IN, on columns or on fields (->>) of one JSON column";
+     that needs a condition with = or IN, on columns or on fields (->>) of JSON";
 
 /// One attempt to plan an erasure.
 pub(super) struct Tracer<'a> {
@@ -56,7 +55,8 @@ pub(super) struct Tracer<'a> {
 
 impl Graph {
     /// Plans the removal of some keys from all state after these sources. A source without columns
-    /// is only read again. With `paths`, the first parts of the key are fields of one JSON column.
+    /// is only read again. With `paths`, the first parts of the key are fields of JSON, in the order
+    /// of their columns.
     ///
     /// # Errors
     /// Returns why the keys cannot be removed.
@@ -65,50 +65,65 @@ impl Graph {
         sources: &KeyColumns,
         paths: &[Vec<String>],
     ) -> Result<ErasurePlan, Obstacle> {
-        if !paths.is_empty() {
-            return self.plan_by(sources, Some(&Form::Document(paths.to_vec())));
+        if (u64::BITS as usize) < paths.len() {
+            return Err(HAS_MANY_FIELDS);
         }
-        self.plan_by(sources, None).or_else(|obstacle| {
-            let is_single = sources.values().all(|columns| columns.len() <= 1);
-            let mut spellings = self.spellings().into_iter().filter(|_| is_single);
-            let widened = |spelling| self.plan_by(sources, Some(&Form::Spelled(0, spelling))).ok();
-            spellings.find_map(widened).ok_or(obstacle)
+        let parts = sources.values().map(Vec::len).max().unwrap_or(0);
+        self.plan_by(sources, paths, None).or_else(|obstacle| {
+            // An injective spelling costs no other key its history, so those come first.
+            let mut spellings = self.spellings(paths);
+            spellings.sort_by_key(|spelling| !spelling.expression.is_injective());
+            let mut widenings =
+                spellings.iter().flat_map(|it| (0..parts).map(move |part| (part, it)));
+            widenings.find_map(|wide| self.plan_by(sources, paths, Some(wide)).ok()).ok_or(obstacle)
         })
     }
 
-    /// Returns the distinct spellings that the graph computes of any column.
-    fn spellings(&self) -> Vec<Arc<dyn Evaluate>> {
-        let mut spellings = Vec::new();
-        let mut seen = BTreeSet::new();
+    /// Returns the distinct spellings that the graph computes of any column, or of these fields.
+    fn spellings(&self, paths: &[Vec<String>]) -> Vec<Spelling> {
+        let mut derivations = Vec::new();
         for node in &self.nodes {
             let Operator::Project(values) = &node.operator else { continue };
-            let width = self.nodes[node.inputs[0]].schema.fields().len();
-            let computed = values.iter().filter(|value| !value.is_trivial());
-            for derivation in
-                computed.flat_map(|value| (0..width).map(|column| value.derivation(column)))
-            {
-                if let Derivation::Identity { spelling: Some(spelling), is_total: true } =
-                    derivation
-                    && seen.insert(format!("{spelling:?}"))
-                {
-                    spellings.push(spelling);
+            let fields = self.nodes[node.inputs[0]].schema.fields();
+            for value in values.iter().filter(|value| !value.is_trivial()) {
+                for (column, field) in fields.iter().enumerate().filter(|it| value.reads(it.0)) {
+                    derivations.push((value.derivation(column), field.data_type().clone()));
+                    let own = paths.iter().filter_map(|path| value.field_derivation(column, path));
+                    derivations.extend(own.map(|derivation| (derivation, DataType::Utf8)));
                 }
             }
         }
-        spellings
+        let spellings =
+            derivations.into_iter().filter_map(|(derivation, input)| match derivation {
+                Derivation::Identity { spelling: Some(expression), is_total: true } => {
+                    Some(Spelling { expression, input })
+                }
+                _ => None,
+            });
+        let mut seen = BTreeSet::new();
+        spellings.filter(|spelling| seen.insert(format!("{spelling:?}"))).collect()
     }
 
-    /// Plans an erasure, given the document that has the key, or a spelling by which it is widened.
-    fn plan_by(&self, sources: &KeyColumns, given: Option<&Form>) -> Result<ErasurePlan, Obstacle> {
+    /// Plans an erasure, given any part and spelling by which it is widened.
+    fn plan_by(
+        &self,
+        sources: &KeyColumns,
+        paths: &[Vec<String>],
+        wide: Option<(usize, &Spelling)>,
+    ) -> Result<ErasurePlan, Obstacle> {
         let parts = sources.values().map(Vec::len).max().unwrap_or(0);
-        let fields = if let Some(Form::Document(paths)) = given { paths.len() } else { 0 };
         let seeds = BTreeMap::from_iter(sources.iter().map(|(source, columns)| {
-            let key = |part: usize| {
-                let (part, form) = if part < fields { (0, DOCUMENT_FORM) } else { (part, 0) };
-                Value::Key { part, form, is_total: true }
-            };
-            let values = (0..columns.len()).map(|part| (usize::from(columns[part]), key(part)));
-            (usize::from(*source), values.collect())
+            // A document gets the first of its fields.
+            let mut values = BTreeMap::new();
+            for (part, column) in columns.iter().enumerate() {
+                let form = if part < paths.len() { DOCUMENT_FORM } else { 0 };
+                values.entry(usize::from(*column)).or_insert(Value::Key {
+                    part,
+                    form,
+                    is_total: true,
+                });
+            }
+            (usize::from(*source), values)
         }));
         let is_apart =
             |plan: &ErasurePlan| plan.effects.iter().all(|it| *it == ErasureEffect::Rows);
@@ -116,8 +131,14 @@ impl Graph {
         let attempt = |retracts| {
             let run = |uses_tags| {
                 let mut tracer = Tracer { uses_tags, ..Tracer::new(self, retracts) };
-                tracer.plan.forms.extend(given.cloned());
-                tracer.plan.is_widened = matches!(given, Some(Form::Spelled(..)));
+                let forms = &mut tracer.plan.forms;
+                if !paths.is_empty() {
+                    forms.add(Form::Document(paths.to_vec()));
+                }
+                tracer.plan.widening = wide.map(|(part, spelling)| {
+                    let form = forms.add(Form::Spelled { earlier: 0, spelling: spelling.clone() });
+                    Widening { part, form }
+                });
                 tracer.run(&seeds, parts)
             };
             let explained =
@@ -201,6 +222,10 @@ impl<'a> Tracer<'a> {
         seeds: &BTreeMap<usize, BTreeMap<usize, Value>>,
         parts: usize,
     ) -> Result<ErasurePlan, Obstacle> {
+        let fields = self.plan.forms.paths().len();
+        let keys = seeds.values().flat_map(BTreeMap::values).filter_map(|it| it.part_and_form());
+        let first_fields = keys.filter(|it| it.0 < fields).fold(0, |bits, it| bits | (1 << it.0));
+
         let mut traces: Vec<Option<Trace>> = Vec::with_capacity(self.graph.nodes.len());
         for (id, node) in self.graph.nodes.iter().enumerate() {
             let inputs = Vec::from_iter(node.inputs.iter().map(|input| traces[*input].clone()));
@@ -213,13 +238,22 @@ impl<'a> Tracer<'a> {
                         parts,
                         flow: Flow::Events,
                         tag: None,
-                        is_widened: self.plan.is_widened,
-                        fields: self.plan.fields(),
+                        widening: self.plan.widening,
+                        fields,
+                        first_fields,
                     }
                 }),
                 _ => self.through(id, &inputs)?,
             };
             traces.push(trace.map(|trace| self.outlet(id, trace)).transpose()?.flatten());
+        }
+
+        // The spelling of another column says nothing about this part, and may make all keys alike.
+        if let Some(Widening { part, form }) = self.plan.widening {
+            let mut values = traces.iter().flatten().flat_map(|trace| &trace.columns);
+            if !values.any(|value| value.owned().part_and_form() == Some((part, form))) {
+                return Err(KEEPS_VALUES);
+            }
         }
         if let Some(result) = traces.pop().flatten().filter(|it| it.flow != Flow::Retracted) {
             let node = self.graph.nodes.len();
@@ -259,7 +293,7 @@ impl<'a> Tracer<'a> {
                         input.value_of(&**it, schema, is_measurement, &mut self.plan.forms)
                     })
                 }));
-                self.plan.masks.extend(self.graph.masks(node.inputs[0], columns, &output));
+                self.plan.masks.extend(self.graph.masks((node.inputs[0], input), columns, &output));
                 output
             }
             Operator::Unnest(unnest) => {

@@ -33,7 +33,7 @@ impl Tracer<'_> {
         }
         let mut output = first.with(columns.clone().map(|column| united_value(&traced, column)));
         let is_key =
-            |column| matches!(output.columns[column], Value::Key { .. } | Value::Masked(_));
+            |column| matches!(output.columns[column], Value::Key { .. } | Value::Masked { .. });
         let mut mixes =
             columns.clone().any(|column| is_key(column) && self.mixes(id, &inputs, column));
         let mentions = |column: usize| traced.iter().any(|it| it.of([column]).has_mentions());

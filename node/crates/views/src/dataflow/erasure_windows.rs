@@ -12,14 +12,13 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 
-use super::changes::conform;
 use super::erasure_columns::{Flow, Trace, Value};
+use super::erasure_expressions::result_for_nulls;
 use super::erasure_listings::{Listing, ListingKind};
 use super::erasure_mentions::{Origin, Share};
 use super::erasure_plan::{Action, ErasureEffect, Guard, Port, Task};
 use super::erasure_sites::{HAS_FREED, Traced};
 use super::erasure_trace::{Obstacle, Tracer};
-use super::erasure_values::null_columns;
 use super::graph::{Graph, NodeId, Operator};
 use super::purge::{Map, Purge};
 use super::window::{Bound, Functions, Window};
@@ -27,11 +26,11 @@ use crate::fold::{Evaluate, is_measurement};
 
 impl Tracer<'_> {
     pub(super) fn window(&mut self, id: NodeId, window: &Window, input: &Trace) -> Traced {
-        let form = input.finder().map(|finder| finder.form);
+        let finder = input.finder();
         let partition = input.of(window.partition.keys.iter().map(|key| key.0));
-        let apart = partition
-            .finder()
-            .filter(|own| own.is_total && form.is_some_and(|form| input.are_alike(own.form, form)));
+        let apart = partition.finder().filter(|own| {
+            own.is_total && finder.as_ref().is_some_and(|it| input.find_alike(own, it))
+        });
         let apart = apart.filter(|_| !input.has_mentions());
         let shown = window.output.schema.fields().len() - window.functions.count();
         let output = |rows: &Trace, functions: &[Value]| {
@@ -65,7 +64,7 @@ impl Tracer<'_> {
         if is_purged {
             return Err(HAS_FREED);
         }
-        if window.forgets && form.is_some() {
+        if window.forgets && finder.is_some() {
             self.refill(id, window, input);
         }
         if !self.is_bounded[id] {
@@ -99,7 +98,9 @@ impl Tracer<'_> {
         }
 
         // The last task is the one that puts nulls into the rows.
-        finder.copies.iter_mut().flatten().for_each(|column| *column = keys[*column]);
+        for column in finder.copies.iter_mut().flat_map(|copy| &mut copy.columns) {
+            *column = keys[*column];
+        }
         let map = Map::Rows { input: 0, counted_by: None };
         let last = self.plan.tasks.len() - 1;
         self.plan.tasks.insert(last, Task::Purge(Purge { node, map, finder }));
@@ -190,9 +191,7 @@ impl Tracer<'_> {
     fn function_mentions(&mut self, id: NodeId, window: &Window, rows: &Trace) -> Vec<Value> {
         // A masked part, such as a tenant, is not fixed: all tenants share the partition of nulls.
         let mut partition = rows.of(window.partition.keys.iter().map(|key| key.0));
-        partition.columns.retain(|value| !matches!(value, Value::Masked(_)));
-        let schema = &window.rows.schema;
-        let nulls = conform(schema, null_columns(schema, 1), 1).ok();
+        partition.columns.retain(|value| !matches!(value, Value::Masked { .. }));
         let mut values = self.function_values(window, rows);
         for (index, (value, function)) in values.iter_mut().zip(expressions(window)).enumerate() {
             let listing = self.function_listing(window, index, rows);
@@ -203,7 +202,7 @@ impl Tracer<'_> {
                 None => value.as_result_of(origin),
             };
             if let Value::Shared(_, Share::Key { part, form, .. }) = *value {
-                let default = function.zip(nulls.as_ref()).and_then(|it| it.0.evaluate(it.1).ok());
+                let default = function.and_then(|it| result_for_nulls(it, &window.rows.schema));
                 self.plan.defaults.extend(default.map(|default| (part, form, default)));
             }
         }

@@ -10,7 +10,7 @@ use arrow::error::ArrowError;
 use super::changes::Changes;
 use super::context::StepError;
 use super::erasure::{Entry, decode, remove_groups};
-use super::erasure_columns::Finder;
+use super::erasure_finders::Finder;
 use super::graph::{Graph, NodeId, Operator};
 use super::progress::Progress;
 use super::schedule::{SchedulePart, item_of};

@@ -79,7 +79,7 @@ impl PathStep {
 }
 
 /// Returns the text of a single value, unless it is null.
-pub(super) fn text_of(value: &ArrayRef) -> Option<String> {
+pub(crate) fn text_of(value: &ArrayRef) -> Option<String> {
     let text = cast(value, &DataType::Utf8).ok()?;
     text.as_string::<i32>().iter().next()?.map(str::to_owned)
 }

@@ -9,7 +9,7 @@ use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 
 use super::component::Component;
-use super::derivation::Derivation;
+use super::derivation::{Derivation, Fallbacks};
 use super::error::DefinitionError;
 use super::layout::Layout;
 use crate::aggregate::{AggregateCall, Collector};
@@ -52,8 +52,8 @@ pub trait Evaluate: Send + Sync + Debug {
         Vec::new()
     }
 
-    /// Returns the expression with a column in the place of each JSON field, if it reads fields of
-    /// one column as texts, and nothing else of that column. The input has `width` columns.
+    /// Returns the expression with a column in the place of each JSON field, if it reads fields as
+    /// texts, and nothing else of their columns. The input has `width` columns.
     fn over_fields(&self, width: usize) -> Option<OverFields> {
         let _ = width;
         None
@@ -86,6 +86,12 @@ pub trait Evaluate: Send + Sync + Debug {
         Vec::new()
     }
 
+    /// Returns what the choices within the expression give instead of their variable operands, if
+    /// that is known.
+    fn fallbacks(&self) -> Option<Fallbacks> {
+        None
+    }
+
     /// Returns some input columns, if the value is known to be null or that of one of them.
     fn choices(&self) -> Option<Vec<usize>> {
         None
@@ -115,10 +121,8 @@ pub trait Evaluate: Send + Sync + Debug {
 pub struct OverFields {
     /// The expression.
     pub expression: Arc<dyn Evaluate>,
-    /// The input column with the documents.
-    pub column: usize,
-    /// The name of each further column, and the path of its field.
-    pub fields: Vec<(String, Vec<String>)>,
+    /// The name of each further column, the input column with its documents, and its path in them.
+    pub fields: Vec<(String, usize, Vec<String>)>,
 }
 
 /// The failure of an expression.

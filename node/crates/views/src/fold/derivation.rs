@@ -23,6 +23,15 @@ pub enum Derivation {
     Unknown,
 }
 
+/// The constants that an expression may show in the place of a column, as `coalesce` does.
+#[derive(Clone, Debug)]
+pub struct Fallbacks {
+    /// Their texts.
+    pub constants: Vec<String>,
+    /// True if they replace only nulls. An erased key has none, so the expression always shows it.
+    pub replace_only_nulls: bool,
+}
+
 impl Derivation {
     /// Returns true if the value may stay when the key is erased.
     #[must_use]

@@ -8,6 +8,9 @@
 //! h₀ = hash(place)        hₙ = hash(hₙ₋₁ | text of the nth of those components)
 //! ```
 //!
+//! If grouping keys have the other parts of the key, their hash is the *scope* of the chain, which
+//! then starts from `hash(scope | h₀)`.
+//!
 //! A replica takes each stored value apart in every possible way, and follows the chains.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +26,18 @@ use super::derivation::{Derivation, spell};
 use super::inherit::HashKey;
 use super::text_pattern::KEY_BYTES_MAX;
 
-/// The place of a key in a composed value: one component for each part, by its number.
+/// The column, or the field of a JSON column, from which an expression reads one part of a key.
+#[derive(Clone, Copy, Debug)]
+pub struct PartSource<'a> {
+    /// The number of the part.
+    pub part: usize,
+    /// The index of the column in the input.
+    pub column: usize,
+    /// The path of the field.
+    pub path: Option<&'a [String]>,
+}
+
+/// The place of some parts of a key in a composed value: one component for each, by its number.
 #[derive(Clone, Debug)]
 pub struct Embedding(BTreeMap<usize, KeyComponent>);
 
@@ -44,14 +58,29 @@ pub(crate) struct Search {
     hash: HashKey,
 }
 
+impl PartSource<'_> {
+    /// Returns what an expression keeps of the part.
+    pub fn derivation(&self, expression: &dyn Evaluate) -> Derivation {
+        match self.path.filter(|_| expression.reads(self.column)) {
+            Some(path) => {
+                expression.field_derivation(self.column, path).unwrap_or(Derivation::Unknown)
+            }
+            None => expression.derivation(self.column),
+        }
+    }
+}
+
 impl Embedding {
-    /// Returns the place of a key whose parts are in these columns of `input`, if each part can be
-    /// told from its neighbours.
-    pub fn new(expression: &dyn Evaluate, input: &Schema, columns: &[usize]) -> Option<Embedding> {
+    /// Returns the place of these parts of a key, if each can be told from its neighbours.
+    pub fn new(
+        expression: &dyn Evaluate,
+        input: &Schema,
+        parts: &[PartSource<'_>],
+    ) -> Option<Embedding> {
         let components = expression.components(input);
-        let parts = columns.iter().enumerate();
-        let found = parts.map(|(part, column)| KeyComponent::find(&components, part, *column));
-        found.collect::<Option<_>>().filter(|_| !columns.is_empty()).map(Embedding)
+        let found = parts.iter().map(|source| KeyComponent::find(&components, source));
+        let found: BTreeMap<usize, KeyComponent> = found.collect::<Option<_>>()?;
+        (!parts.is_empty() && found.len() == parts.len()).then_some(Embedding(found))
     }
 
     /// Returns false if a null or a condition can leave an event's value without its key.
@@ -85,25 +114,62 @@ impl Embedding {
         let start = chain_start(place, hash);
         let mut hashes = Vec::from_iter(self.0.keys().map(|number| marker(start, *number, hash)));
         for row in 0..keys[0].len() {
-            let mut link = start;
-            for component in self.0.values() {
-                link = next_link(link, &component.text(&keys[component.part].slice(row, 1))?, hash);
-                hashes.push(link);
-            }
+            hashes.extend(self.chain(keys, row, start, hash)?);
         }
         Some(hashes)
     }
 
-    pub(crate) fn search(&self, place: (u16, u16), hash: HashKey) -> Search {
-        let locations = self.0.values().map(|component| component.location.clone()).collect();
-        Search { locations, start: chain_start(place, hash), hash }
+    /// Like [`Embedding::hashes`], with a scope for each key. A key without one is in no group.
+    pub fn scoped_hashes(
+        &self,
+        keys: &[ArrayRef],
+        scopes: &[Option<KeyHash>],
+        place: (u16, u16),
+        hash: HashKey,
+    ) -> Option<Vec<KeyHash>> {
+        let start = chain_start(place, hash);
+        let mut hashes = Vec::from_iter(self.0.keys().map(|number| marker(start, *number, hash)));
+        for (row, scope) in scopes.iter().enumerate() {
+            let Some(scope) = scope else { continue };
+            hashes.extend(self.chain(keys, row, scoped_start(start, *scope, hash), hash)?);
+        }
+        Some(hashes)
+    }
+
+    /// Returns the links that follow `start` for the key in one row of `keys`, unless that key
+    /// could not be found.
+    pub fn chain(
+        &self,
+        keys: &[ArrayRef],
+        row: usize,
+        start: KeyHash,
+        hash: HashKey,
+    ) -> Option<Vec<KeyHash>> {
+        let mut link = start;
+        let links = self.0.values().map(|component| {
+            link = next_link(link, &component.text(&keys[component.part].slice(row, 1))?, hash);
+            Some(link)
+        });
+        links.collect()
+    }
+
+    /// Continues the chains that have reached `links` through one value, and returns their ends.
+    pub(crate) fn follow(
+        &self,
+        value: (&ArrayRef, usize),
+        links: BTreeSet<KeyHash>,
+        hashes: &BTreeSet<KeyHash>,
+        hash: HashKey,
+    ) -> BTreeSet<KeyHash> {
+        follow(self.0.values().map(|component| &component.location), value, links, hashes, hash)
     }
 }
 
 impl KeyComponent {
-    /// Returns a component, and its number, that has a column whenever any other reveals it.
-    fn find(components: &[Component], part: usize, column: usize) -> Option<(usize, KeyComponent)> {
-        let derivations = components.iter().map(|component| component.value.derivation(column));
+    /// Returns a component, and its number, that has a part whenever any other reveals it.
+    fn find(components: &[Component], source: &PartSource<'_>) -> Option<(usize, KeyComponent)> {
+        let part = source.part;
+        let derivations = components.iter().map(|component| source.derivation(&*component.value));
         let mut revealing = Vec::from_iter(derivations.enumerate());
         revealing.retain(|(_, derivation)| !matches!(derivation, Derivation::Part));
         let is_alone = revealing.len() == 1;
@@ -144,27 +210,48 @@ impl Search {
         (!locations.is_empty()).then_some(Search { locations, start, hash })
     }
 
-    /// Returns for each value whether it may have been made from an erased key.
-    pub fn find(&self, values: &ArrayRef, hashes: &BTreeSet<KeyHash>) -> Vec<bool> {
-        (0..values.len()).map(|row| self.has_key(values, row, hashes)).collect()
+    /// Returns for each value whether it may have been made from an erased key. `scopes` has the
+    /// scope of each value, or one for all.
+    pub fn find(
+        &self,
+        values: &ArrayRef,
+        scopes: &[KeyHash],
+        hashes: &BTreeSet<KeyHash>,
+    ) -> Vec<bool> {
+        let found = (0..values.len()).zip(scopes.iter().cycle()).map(|(row, scope)| {
+            // Only the start that the statement has used leads to any of the hashes.
+            let starts = BTreeSet::from([self.start, scoped_start(self.start, *scope, self.hash)]);
+            !follow(self.locations.iter(), (values, row), starts, hashes, self.hash).is_empty()
+        });
+        found.collect()
     }
+}
 
-    fn has_key(&self, values: &ArrayRef, row: usize, hashes: &BTreeSet<KeyHash>) -> bool {
-        let mut links = BTreeSet::from([self.start]);
-        for location in &self.locations {
-            let Some(text) = location.text(values, row) else { return false };
-            let earlier = std::mem::take(&mut links);
-            location.pattern.split(&text, |part| {
-                let next = earlier.iter().map(|link| next_link(*link, part, self.hash));
-                links.extend(next.filter(|link| hashes.contains(link)));
-            });
-        }
-        !links.is_empty()
+/// Extends the chains by the text at each location of one value, as far as `hashes` has the links.
+fn follow<'a>(
+    locations: impl Iterator<Item = &'a Location>,
+    (values, row): (&ArrayRef, usize),
+    mut links: BTreeSet<KeyHash>,
+    hashes: &BTreeSet<KeyHash>,
+    hash: HashKey,
+) -> BTreeSet<KeyHash> {
+    for location in locations {
+        let earlier = std::mem::take(&mut links);
+        let Some(text) = location.text(values, row) else { break };
+        location.pattern.split(&text, |part| {
+            let next = earlier.iter().map(|link| next_link(*link, part, hash));
+            links.extend(next.filter(|link| hashes.contains(link)));
+        });
     }
+    links
 }
 
 fn chain_start(place: (u16, u16), hash: HashKey) -> KeyHash {
     hash(&[&b"components"[..], &place.0.to_le_bytes(), &place.1.to_le_bytes()].concat())
+}
+
+fn scoped_start(start: KeyHash, scope: KeyHash, hash: HashKey) -> KeyHash {
+    hash(&[scope, start].concat())
 }
 
 fn next_link(link: KeyHash, text: &str, hash: HashKey) -> KeyHash {

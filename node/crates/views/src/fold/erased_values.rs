@@ -175,7 +175,7 @@ impl ErasedValues {
         let is_erased = |hash: &KeyHash| self.keys.hashes.contains(hash);
         let column = &self.definition.aggregates[usize::from(place.0)];
         if let Some(search) = self.searches.get(&place) {
-            return Ok(search.find(values, &self.keys.hashes));
+            return Ok(search.find(values, groups, &self.keys.hashes));
         }
 
         // A classifier stores its labels as texts, whatever their type is.

@@ -330,40 +330,42 @@ impl Replay {
 struct ErasedGroups {
     hasher: KeyHasher,
     keys: ErasedKeys,
-    /// Set if the only hashed grouping key has the erased keys among its components.
-    search: Option<Search>,
+    /// Set if a grouping key has parts of the erased keys among its components: its position in
+    /// the encoding, and the search in it. `hasher` then covers only the other grouping keys.
+    search: Option<(usize, Search)>,
 }
 
 impl ErasedGroups {
-    fn new(hasher: KeyHasher, keys: ErasedKeys) -> ErasedGroups {
-        let search = match hasher.places[..] {
-            [place] => {
-                let components =
-                    hasher.expression(place).components(&hasher.layout.definition.input);
-                Search::of(components, (0, 0), &keys.hashes, hasher.hash)
-            }
-            _ => None,
-        };
+    fn new(mut hasher: KeyHasher, keys: ErasedKeys) -> ErasedGroups {
+        let search = hasher.places.iter().zip(0..=u16::MAX).find_map(|(place, rank)| {
+            let components = hasher.expression(*place).components(&hasher.layout.definition.input);
+            Some((*place, Search::of(components, (0, rank), &keys.hashes, hasher.hash)?))
+        });
+        if let Some((searched, _)) = &search {
+            hasher.places.retain(|place| place != searched);
+        }
         ErasedGroups { hasher, keys, search }
     }
 
     /// Returns true if the encoded key at the start of `key` is that of an erased group.
     fn has_key(&self, key: &[u8]) -> Result<bool, FoldError> {
-        let Some(search) = &self.search else {
-            return Ok(self.keys.hashes.contains(&self.hasher.of_key(key)?));
+        let group = self.hasher.of_key(key)?;
+        let Some((place, search)) = &self.search else {
+            return Ok(self.keys.hashes.contains(&group));
         };
         let Layout { codec, order, .. } = &*self.hasher.layout;
         let values = codec.decode([&key[..codec.prefix_len(key, order.len())?]].into_iter())?;
-        Ok(search.find(&values[self.hasher.places[0]], &self.keys.hashes)[0])
+        Ok(search.find(&values[*place], &[group], &self.keys.hashes)[0])
     }
 
     /// Returns for each event whether its group is erased.
     fn has_events(&self, rows: &RecordBatch) -> Result<Vec<bool>, EvaluateError> {
-        if let Some(search) = &self.search {
-            let values = self.hasher.expression(self.hasher.places[0]).evaluate(rows)?;
-            return Ok(search.find(&values, &self.keys.hashes));
+        let groups = self.hasher.of_events(rows)?;
+        if let Some((place, search)) = &self.search {
+            let values = self.hasher.expression(*place).evaluate(rows)?;
+            return Ok(search.find(&values, &groups, &self.keys.hashes));
         }
-        Ok(self.hasher.of_events(rows)?.iter().map(|it| self.keys.hashes.contains(it)).collect())
+        Ok(groups.iter().map(|it| self.keys.hashes.contains(it)).collect())
     }
 }
 

@@ -47,12 +47,13 @@ pub(crate) mod watermark;
 mod tests;
 
 pub use assemble::pane_length;
+pub(crate) use component::text_of;
 pub use component::{Component, Location, PathStep};
 pub use definition::{
     AggregateColumn, Definition, Evaluate, EvaluateError, GroupBy, OverFields, Window, WindowKind,
 };
-pub use derivation::{Derivation, is_measurement, spell};
-pub use embedding::Embedding;
+pub use derivation::{Derivation, Fallbacks, is_measurement, spell};
+pub use embedding::{Embedding, PartSource};
 pub use erased_values::{is_decided_by_one_row, value_hashes};
 pub use error::{CorruptState, DefinitionError, FoldError, StoredError};
 pub use inherit::{Conversion, HashKey, KeyHasher, Replay};

@@ -27,7 +27,7 @@ use arrow::datatypes::SchemaRef;
 use super::deleted_rows;
 use super::erasure::{Condition, Erasure, refusal, too_many_keys};
 use super::fold_erasure::spelling_notice;
-use super::named_keys::{KeyPart, NamedKeys, document_of};
+use super::named_keys::{KeyPart, NamedKeys, has_fields_of};
 use super::unsearchable::{narrowed, parts_notice, skip};
 use crate::context::Context;
 use crate::host::Freshness;
@@ -260,9 +260,9 @@ fn effect_on(
         }
         if !has_keys || effect.plan.effects.contains(&ErasureEffect::Stays) {
             // A document has other fields beside the key.
-            let document = keys.and_then(document_of).and_then(|it| schema.index_of(it).ok());
+            let is_document = |name: &str| keys.is_some_and(|keys| has_fields_of(keys, name));
             let fields = schema.fields().iter().enumerate();
-            let others = fields.filter(|it| document == Some(it.0) || !read.contains(&it.0));
+            let others = fields.filter(|it| is_document(it.1.name()) || !read.contains(&it.0));
             let names = others.map(|(index, field)| {
                 if read.contains(&index) {
                     format!("any fields of {} that it stores without the key", field.name())

@@ -149,11 +149,7 @@ fn pair_warning(
     let mut pairs = Vec::new();
     for (index, one) in accepted.iter().enumerate() {
         for other in &accepted[index + 1..] {
-            // All fields of a key are in one document.
-            let is_key = one.0.path().is_none()
-                || other.0.path().is_none()
-                || one.0.column() == other.0.column();
-            if is_key && refuses(name, compiled, stream, &[one, other]) {
+            if refuses(name, compiled, stream, &[one, other]) {
                 pairs.push(format!("({}, {})", one.0, other.0));
             }
         }

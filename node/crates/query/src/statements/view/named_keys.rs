@@ -21,7 +21,7 @@ pub(super) type NamedKeys = BTreeMap<KeyPart, ArrayRef>;
 /// One of the values of which a key consists. Fields sort first, as a dataflow expects them.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeyPart {
-    /// The text at a path in a JSON column. All fields of a key are in the same column.
+    /// The text at a path in a JSON column.
     Field(String, Vec<String>),
     Column(String),
 }
@@ -52,9 +52,9 @@ impl fmt::Display for KeyPart {
     }
 }
 
-/// Returns the name of the column whose JSON fields are parts of the keys, if there is one.
-pub(super) fn document_of(keys: &NamedKeys) -> Option<&str> {
-    keys.keys().find(|part| part.path().is_some()).map(KeyPart::column)
+/// Returns true if JSON fields of this column are parts of the keys.
+pub(super) fn has_fields_of(keys: &NamedKeys, column: &str) -> bool {
+    keys.keys().any(|part| part.path().is_some() && part.column() == column)
 }
 
 impl Condition {
@@ -65,9 +65,8 @@ impl Condition {
         let mut test = Arc::clone(&self.filter);
         let mut parts: Vec<(String, KeyPart)> = Vec::new();
         if let Some(over) = self.filter.over_fields(input.fields().len()) {
-            let column = input.field(over.column).name();
-            for (name, path) in over.fields {
-                parts.push((name, KeyPart::Field(column.clone(), path)));
+            for (name, column, path) in over.fields {
+                parts.push((name, KeyPart::Field(input.field(column).name().clone(), path)));
             }
             test = over.expression;
         }

@@ -58,7 +58,8 @@ pub(super) fn parts_notice(name: &str, kept: &BTreeSet<KeyPart>) -> Option<Strin
     (!kept.is_empty()).then(|| {
         format!(
             "view \"{name}\" keeps its values of {columns} where it stores them without the other \
-             columns of the condition; a condition on such a column alone erases them"
+             columns of the condition; a condition on such a column alone erases them, but deletes \
+             the events of everyone who shares its value, such as a whole tenant"
         )
     })
 }

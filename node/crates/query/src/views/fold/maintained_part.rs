@@ -14,8 +14,8 @@ use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::Tree;
 use alluvium_views::fingerprint::hash;
 use alluvium_views::fold::{
-    AggregateColumn, Component, Definition, Derivation, Evaluate, EvaluateError, GroupBy,
-    OverFields, Window, WindowKind,
+    AggregateColumn, Component, Definition, Derivation, Evaluate, EvaluateError, Fallbacks,
+    GroupBy, OverFields, Window, WindowKind,
 };
 use arrow::array::{ArrayRef, RecordBatch, new_empty_array};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
@@ -36,7 +36,7 @@ use super::aggregate_calls::{Call, added_call_of, call_of, grouping_sets_refusal
 use super::flatten::flatten;
 use crate::views::components::components;
 use crate::views::derivation::{
-    choices, derivation, is_injective, is_text_cast, json_column, mask, unmasked,
+    choices, derivation, fallbacks, is_injective, is_text_cast, json_column, mask, unmasked,
 };
 use crate::views::evaluate_error;
 use crate::views::json_fields::{field_paths, over_field, over_fields};
@@ -146,6 +146,10 @@ impl Evaluate for Physical {
 
     fn components(&self, input: &Schema) -> Vec<Component> {
         components(&self.0, input, |value| Arc::new(Physical(value)))
+    }
+
+    fn fallbacks(&self) -> Option<Fallbacks> {
+        Some(fallbacks(&self.0))
     }
 
     fn choices(&self) -> Option<Vec<usize>> {

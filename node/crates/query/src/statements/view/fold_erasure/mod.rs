@@ -3,9 +3,11 @@
 //! The events may be gone, so this goes by the definition and by the keys that the condition names:
 //!
 //! - If the fold groups by spellings of those columns, the groups with the keys' spellings go.
-//!   So do those whose key has one among its components.
+//!   One grouping key may instead have some or all of them among its components.
 //! - Otherwise the groups stay, and the keys leave the aggregates that have them among their
 //!   values.
+
+mod notices;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,15 +17,17 @@ use alluvium_core::lineage::{ErasedKeys, KeyHash};
 use alluvium_sql::error::SqlError;
 use alluvium_views::aggregate::{Aggregate, AggregateMode};
 use alluvium_views::fold::{
-    AggregateColumn, Definition, Derivation, Embedding, Evaluate, KeyHasher, is_decided_by_one_row,
-    is_measurement, spell, value_hashes,
+    AggregateColumn, Definition, Derivation, Embedding, Evaluate, KeyHasher, PartSource,
+    is_decided_by_one_row, is_measurement, spell, value_hashes,
 };
-use arrow::array::ArrayRef;
+use arrow::array::{ArrayRef, AsArray};
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 
-use super::erasure::{Condition, broken, columns_read};
-use super::named_keys::{KeyPart, NamedKeys, document_of};
+use self::notices::keyless_notice;
+pub(super) use self::notices::{groups_notice, spelling_notice};
+use super::erasure::{Condition, broken};
+use super::named_keys::{KeyPart, NamedKeys};
 use super::unsearchable::{narrowed, parts_notice, skip};
 use crate::context::Context;
 
@@ -51,7 +55,7 @@ enum Failure {
 #[derive(Default)]
 struct Arguments<'a> {
     spelled: BTreeMap<(u16, u16), Spelled<'a>>,
-    embedded: BTreeMap<(u16, u16), Embedding>,
+    embedded: BTreeMap<(u16, u16), Embedded<'a>>,
     /// See [`Effect::kept`].
     kept: BTreeSet<KeyPart>,
 }
@@ -69,8 +73,8 @@ pub(super) struct Planner<'a> {
 enum Holding<'a> {
     Nothing,
     Key(Spelled<'a>),
-    /// All of them, among its components.
-    Embedded(Embedding),
+    /// Some or all of them, among its components.
+    Embedded(Embedded<'a>),
     /// It may reveal them, but cannot be searched.
     Unknown,
 }
@@ -80,10 +84,39 @@ struct Spelled<'a> {
     part: &'a KeyPart,
     values: &'a ArrayRef,
     spelling: Option<Arc<dyn Evaluate>>,
+    /// True if the expression shows the part for every event of an erased key.
     is_total: bool,
+    /// The texts of the constants that it shows for other events.
+    constants: Vec<String>,
+}
+
+/// The parts of the key that a composed value has.
+struct Embedded<'a> {
+    parts: Vec<&'a KeyPart>,
+    embedding: Embedding,
+}
+
+/// The grouping keys that spell a part of the key, by their indexes.
+type SpelledGroups<'a> = BTreeMap<u16, Spelled<'a>>;
+
+/// What the grouping keys have of the key.
+#[derive(Default)]
+struct Grouping<'a> {
+    spelled: SpelledGroups<'a>,
+    embedded: Vec<(u16, Embedded<'a>)>,
+    /// True if one may reveal the key, but cannot be searched.
+    has_unknown: bool,
 }
 
 impl Spelled<'_> {
+    /// Returns true if the events of other keys may have the value of an erased one.
+    fn may_be_shared(&self) -> bool {
+        let is_constant = |text: &str| self.constants.iter().any(|constant| constant == text);
+        let has_constant =
+            |texts: ArrayRef| texts.as_string::<i32>().iter().flatten().any(is_constant);
+        self.spelling.is_some() || cast(self.values, &DataType::Utf8).is_ok_and(has_constant)
+    }
+
     fn value(&self, row: usize) -> Option<ArrayRef> {
         let value = self.values.slice(row, 1);
         match &self.spelling {
@@ -102,10 +135,7 @@ impl<'a> Planner<'a> {
             Err(Failure::Unsearchable(place)) => {
                 let need = match self.keys {
                     Some(_) => "it does not store them in a recognizable form",
-                    None => {
-                        "that needs a condition with = or IN, on columns or on fields (->>) of \
-                         one JSON column"
-                    }
+                    None => "that needs a condition with = or IN, on columns or on fields (->>)",
                 };
                 let obstacle = format!(
                     "may have deleted values in {place}, but cannot search for them: {need}"
@@ -132,67 +162,61 @@ impl<'a> Planner<'a> {
         let (read, unread): (Vec<&KeyPart>, Vec<&KeyPart>) =
             self.parts().partition(|part| self.fold.input.index_of(part.column()).is_ok());
         if !read.is_empty() && !unread.is_empty() {
-            let part = format!(
-                "view \"{}\" does not read {}, so it keeps its values of {}; a condition on those \
-                 alone erases them",
-                self.name,
-                list(unread.iter().map(ToString::to_string)),
-                list(read.iter().map(ToString::to_string))
-            );
-            let notices = vec![part, self.counting_notice()];
+            let notices = vec![self.unread_notice(&read, &unread), self.counting_notice()];
             return Ok(Effect { counts: true, notices, ..Effect::default() });
         }
 
         // Find the columns of the condition among the grouping keys.
-        let mut groups = BTreeMap::new();
-        let mut embedded = Vec::new();
-        let mut has_unknown = false;
-        for (group, index) in self.fold.groups.iter().zip(0..=u16::MAX) {
-            let is_window = self.fold.window.is_some_and(|it| it.group == usize::from(index));
-            match self.holding(&*group.expression, &group.data_type) {
-                Holding::Nothing => {}
-                Holding::Key(key) if !is_window => drop(groups.insert(index, key)),
-                Holding::Embedded(embedding) => embedded.push((index, embedding)),
-                Holding::Key(_) | Holding::Unknown => has_unknown = true,
-            }
-        }
+        let Grouping { spelled: mut groups, embedded, mut has_unknown } = self.grouping();
         let is_missing = |part: &&KeyPart| groups.values().all(|key| key.part != *part);
         let missing = Vec::from_iter(self.parts().filter(is_missing));
         let loses_groups = !groups.is_empty() && missing.is_empty();
         let is_total = groups.values().all(|key| key.is_total);
 
+        // One composed grouping key may have all parts that the others lack.
         let is_alone = embedded.len() == 1 && !has_unknown;
-        if let Some((index, embedding)) =
-            embedded.iter().find(|(_, own)| is_alone || own.is_total())
-            && !loses_groups
-        {
-            return self.without_embedding_groups(*index, embedding);
+        let completing = embedded.iter().find(|(_, own)| {
+            let has_every_event = own.embedding.is_total()
+                && groups.values().all(|key| key.is_total || own.parts.contains(&key.part));
+            missing.iter().all(|part| own.parts.contains(part)) && (is_alone || has_every_event)
+        });
+        if let Some((index, own)) = completing.filter(|_| !loses_groups) {
+            return self.without_embedding_groups(*index, own, groups);
         }
-        has_unknown |= !embedded.is_empty();
+        let composed = Vec::from_iter(embedded.iter().flat_map(|it| it.1.parts.iter().copied()));
+        has_unknown |= !composed.is_empty() && missing.iter().all(|part| composed.contains(part));
 
         // Unless all their events go with those groups, look among the values of the aggregates.
         let counts = !(loses_groups && is_total);
         let Arguments { spelled: arguments, embedded, mut kept } =
-            if counts { self.arguments(&missing)? } else { Arguments::default() };
-        if !loses_groups && arguments.is_empty() {
-            kept.extend(std::mem::take(&mut groups).values().map(|key| key.part.clone()));
+            if counts { self.arguments(&missing, &composed)? } else { Arguments::default() };
+        if !loses_groups {
+            kept.extend(composed.into_iter().cloned());
+            if arguments.is_empty() && embedded.values().all(|own| self.is_whole(own)) {
+                kept.extend(std::mem::take(&mut groups).values().map(|key| key.part.clone()));
+            }
         }
-        let is_uncertain = !is_total && usize::from(loses_groups) < groups.len();
-        if counts && (has_unknown || is_uncertain) {
+        if counts && has_unknown {
             return Err(Failure::Unsearchable("its keys".into()));
         }
+        kept.extend(self.stranded_parts(&groups)?);
 
-        let erased = self.erased_keys(&groups, &arguments).map_err(Failure::Broken)?;
-        let mut effect = Effect { erased, counts, kept, ..Effect::default() };
-        for (place, embedding) in &embedded {
-            effect.erased.arguments.insert(*place);
-            effect.erased.hashes.extend(self.embedded_hashes(embedding, *place)?);
+        let scopes = self.group_hashes(&groups).map_err(Failure::Broken)?;
+        let mut erased = self.erased_values(&scopes, &arguments).map_err(Failure::Broken)?;
+        erased.columns.extend(groups.keys());
+        if loses_groups {
+            erased.hashes.extend(scopes.iter().flatten());
         }
+        for (place, own) in &embedded {
+            erased.arguments.insert(*place);
+            erased.hashes.extend(self.embedded_hashes(own, &scopes, *place)?);
+        }
+        let mut effect = Effect { erased, counts, kept, ..Effect::default() };
         let name = self.name;
         if loses_groups {
             effect.notices.push(groups_notice(name));
         }
-        let is_spelled = groups.values().chain(arguments.values()).any(|it| it.spelling.is_some());
+        let is_spelled = groups.values().chain(arguments.values()).any(Spelled::may_be_shared);
         if is_spelled || !embedded.is_empty() {
             effect.rereads = true;
             effect.notices.push(spelling_notice(name));
@@ -219,39 +243,107 @@ impl<'a> Planner<'a> {
         Ok(effect)
     }
 
-    /// Plans the loss of the groups whose key with this index contains an erased key.
+    fn grouping(&self) -> Grouping<'a> {
+        let mut found = Grouping::default();
+        for (group, index) in self.fold.groups.iter().zip(0..=u16::MAX) {
+            let is_window = self.fold.window.is_some_and(|it| it.group == usize::from(index));
+            match self.holding(&*group.expression, &group.data_type) {
+                Holding::Nothing => {}
+                Holding::Key(key) if !is_window => drop(found.spelled.insert(index, key)),
+                Holding::Embedded(own) => found.embedded.push((index, own)),
+                Holding::Key(_) | Holding::Unknown => found.has_unknown = true,
+            }
+        }
+
+        // A grouping key that always shows a part finds all groups in which another shows it.
+        let total =
+            Vec::from_iter(found.spelled.values().filter(|it| it.is_total).map(|it| it.part));
+        found.spelled.retain(|_, key| key.is_total || !total.contains(&key.part));
+        found
+    }
+
+    /// Returns the parts that stay in the groups that show a constant for another part.
+    fn stranded_parts(&self, groups: &SpelledGroups<'a>) -> Result<BTreeSet<KeyPart>, Failure> {
+        let mut stranded = BTreeSet::new();
+        for key in groups.values().filter(|key| !key.is_total) {
+            // One hash covers all grouping keys, so it misses a group with the part in only one.
+            if 1 < groups.values().filter(|other| other.part == key.part).count() {
+                return Err(Failure::Unsearchable("its keys".into()));
+            }
+            stranded.extend(self.parts().filter(|part| *part != key.part).cloned());
+        }
+        Ok(stranded)
+    }
+
+    /// Plans the loss of the groups whose key with this index contains parts of an erased key,
+    /// while `groups` have the others.
     fn without_embedding_groups(
         &self,
         index: u16,
-        embedding: &Embedding,
+        own: &Embedded<'a>,
+        mut groups: SpelledGroups<'a>,
     ) -> Result<Effect, Failure> {
-        // The group whose key is null stays, so its aggregates must not have the keys.
-        let counts = !embedding.is_total();
-        if counts {
-            self.arguments(&[])?;
+        let mut kept = BTreeSet::new();
+        if !own.embedding.is_total() {
+            kept.extend(groups.values().map(|key| key.part.clone()));
         }
-        let hashes = BTreeSet::from_iter(self.embedded_hashes(embedding, (0, 0))?);
-        let erased = ErasedKeys { columns: [index].into(), hashes, ..ErasedKeys::default() };
+        groups.retain(|_, key| !own.parts.contains(&key.part));
+        kept.extend(self.stranded_parts(&groups)?);
+
+        // The group whose key is null stays, so its aggregates must not have the keys.
+        let counts = !own.embedding.is_total() || groups.values().any(|key| !key.is_total);
+        if counts {
+            self.arguments(&[], &[])?;
+        }
+
+        // The place of the composed key is its rank among the hashed columns.
+        let place = (0, groups.range(..index).count() as u16);
+        let scopes = self.group_hashes(&groups).map_err(Failure::Broken)?;
+        let hashes = BTreeSet::from_iter(self.embedded_hashes(own, &scopes, place)?);
+        let columns = groups.keys().copied().chain([index]).collect();
+        let erased = ErasedKeys { columns, hashes, ..ErasedKeys::default() };
+
+        let is_shared = !own.embedding.is_exact() || groups.values().any(Spelled::may_be_shared);
         let mut notices = vec![groups_notice(self.name)];
-        notices.extend((!embedding.is_exact()).then(|| spelling_notice(self.name)));
+        notices.extend(is_shared.then(|| spelling_notice(self.name)));
+        notices.extend(parts_notice(self.name, &kept));
         notices.extend(counts.then(|| keyless_notice(self.name)));
-        Ok(Effect { erased, rereads: true, counts, notices, ..Effect::default() })
+        Ok(Effect { erased, rereads: true, counts, notices, kept })
     }
 
+    /// Hashes each named key as a composed value has it. `scopes` stand for the parts it lacks.
     fn embedded_hashes(
         &self,
-        embedding: &Embedding,
+        own: &Embedded<'a>,
+        scopes: &[Option<KeyHash>],
         place: (u16, u16),
     ) -> Result<Vec<KeyHash>, Failure> {
         let keys = Vec::from_iter(self.keys.into_iter().flat_map(NamedKeys::values).cloned());
-        let too_long = || Failure::Unsearchable("a text of more than 512 bytes".into());
-        embedding.hashes(&keys, place, sha256).ok_or_else(too_long)
+        let hashes = if self.is_whole(own) {
+            own.embedding.hashes(&keys, place, sha256)
+        } else {
+            own.embedding.scoped_hashes(&keys, scopes, place, sha256)
+        };
+        hashes.ok_or_else(|| Failure::Unsearchable("a text of more than 512 bytes".into()))
     }
 
-    fn embedding(&self, expression: &dyn Evaluate) -> Option<Embedding> {
-        let keys = self.keys.filter(|keys| document_of(keys).is_none())?;
-        let columns = keys.keys().map(|part| self.fold.input.index_of(part.column()).ok());
-        Embedding::new(expression, &self.fold.input, &columns.collect::<Option<Vec<usize>>>()?)
+    fn is_whole(&self, own: &Embedded<'a>) -> bool {
+        own.parts.len() == self.parts().count()
+    }
+
+    /// Returns the parts that an expression reveals, if all are among its components.
+    fn embedding(&self, expression: &dyn Evaluate) -> Option<Embedded<'a>> {
+        let mut parts = Vec::new();
+        let mut sources = Vec::new();
+        for (number, part) in self.parts().enumerate() {
+            let column = self.fold.input.index_of(part.column()).ok()?;
+            let source = PartSource { part: number, column, path: part.path() };
+            if !matches!(source.derivation(expression), Derivation::Part) {
+                parts.push(part);
+                sources.push(source);
+            }
+        }
+        Some(Embedded { parts, embedding: Embedding::new(expression, &self.fold.input, &sources)? })
     }
 
     fn holding(&self, expression: &dyn Evaluate, data_type: &DataType) -> Holding<'a> {
@@ -268,8 +360,17 @@ impl<'a> Planner<'a> {
                 };
                 let Some(derivation) = derivation else { return Holding::Unknown };
                 match derivation {
+                    // A choice between two parts does not say which of them it shows.
+                    Derivation::Identity { .. } if matches!(holding, Holding::Key(_)) => {
+                        return Holding::Unknown;
+                    }
                     Derivation::Identity { spelling, is_total } => {
-                        holding = Holding::Key(Spelled { part, values, spelling, is_total });
+                        let fallbacks = expression.fallbacks();
+                        let is_total =
+                            is_total || fallbacks.as_ref().is_some_and(|it| it.replace_only_nulls);
+                        let constants = fallbacks.map(|it| it.constants).unwrap_or_default();
+                        holding =
+                            Holding::Key(Spelled { part, values, spelling, is_total, constants });
                     }
                     other if other.is_anonymous(is_measurement(data_type)) => {}
                     _ => {
@@ -292,8 +393,18 @@ impl<'a> Planner<'a> {
     }
 
     /// Returns the arguments whose values the state has, given the columns of the condition that
-    /// are `missing` from the grouping keys.
-    fn arguments(&self, missing: &[&KeyPart]) -> Result<Arguments<'a>, Failure> {
+    /// are `missing` from the spelled grouping keys, and those that `composed` ones have.
+    fn arguments(
+        &self,
+        missing: &[&'a KeyPart],
+        composed: &[&'a KeyPart],
+    ) -> Result<Arguments<'a>, Failure> {
+        let completes = |parts: &[&'a KeyPart]| {
+            !missing.is_empty() && missing.iter().all(|it| parts.contains(it))
+        };
+        let lacks_others = |parts: &[&'a KeyPart]| {
+            missing.iter().any(|it| !parts.contains(it) && !composed.contains(it))
+        };
         let mut found = Arguments::default();
         let aggregates = self.fold.aggregates.iter().zip(0..=u16::MAX);
         for (column, aggregate) in aggregates.filter(|(column, _)| keeps_arguments(column)) {
@@ -308,14 +419,17 @@ impl<'a> Planner<'a> {
                 }
                 match self.holding(&**expression, data_type) {
                     Holding::Nothing => {}
-                    Holding::Key(key) if lists_values && missing == [key.part] => {
+                    Holding::Key(key) if lists_values && completes(&[key.part]) => {
                         found.spelled.insert((aggregate, argument), key);
                     }
-                    Holding::Key(key) if missing.iter().any(|it| *it != key.part) => {
+                    Holding::Key(key) if lacks_others(&[key.part]) => {
                         found.kept.insert(key.part.clone());
                     }
-                    Holding::Embedded(embedding) if lists_values && !missing.is_empty() => {
-                        found.embedded.insert((aggregate, argument), embedding);
+                    Holding::Embedded(own) if lists_values && completes(&own.parts) => {
+                        found.embedded.insert((aggregate, argument), own);
+                    }
+                    Holding::Embedded(own) if lacks_others(&own.parts) => {
+                        found.kept.extend(own.parts.into_iter().cloned());
                     }
                     _ if shows_key(column) => return Err(Failure::Unsearchable("its keys".into())),
                     _ => {
@@ -327,26 +441,29 @@ impl<'a> Planner<'a> {
         Ok(found)
     }
 
-    /// Hashes each named key as the grouping keys, and any arguments, spell it.
-    fn erased_keys(
+    /// Hashes each named key as the grouping keys spell it, unless one of them cannot.
+    fn group_hashes(&self, groups: &SpelledGroups<'a>) -> Result<Vec<Option<KeyHash>>, SqlError> {
+        let hashed =
+            ErasedKeys { columns: groups.keys().copied().collect(), ..ErasedKeys::default() };
+        let hasher = KeyHasher::new(Arc::clone(self.fold), &hashed, sha256).map_err(broken)?;
+        let count = self.keys.and_then(NamedKeys::first_key_value).map_or(0, |it| it.1.len());
+        let each = (0..count).map(|row| {
+            let values: Option<Vec<_>> = groups.values().map(|key| key.value(row)).collect();
+            values.map(|values| hasher.of_row(&values, 0)).transpose().map_err(broken)
+        });
+        each.collect()
+    }
+
+    /// Hashes each named key as the arguments spell it, given its [`Planner::group_hashes`].
+    fn erased_values(
         &self,
-        groups: &BTreeMap<u16, Spelled<'_>>,
+        groups: &[Option<KeyHash>],
         arguments: &BTreeMap<(u16, u16), Spelled<'_>>,
     ) -> Result<ErasedKeys, SqlError> {
-        let mut erased = ErasedKeys {
-            columns: groups.keys().copied().collect(),
-            hashes: BTreeSet::new(),
-            arguments: arguments.keys().copied().collect(),
-        };
-        let hasher = KeyHasher::new(Arc::clone(self.fold), &erased, sha256).map_err(broken)?;
-        let first = groups.values().chain(arguments.values()).next();
-        for row in 0..first.map_or(0, |key| key.values.len()) {
-            let values: Option<Vec<_>> = groups.values().map(|key| key.value(row)).collect();
-            let Some(values) = values else { continue };
-            let group = hasher.of_row(&values, 0).map_err(broken)?;
-            if arguments.is_empty() {
-                erased.hashes.insert(group);
-            }
+        let mut erased =
+            ErasedKeys { arguments: arguments.keys().copied().collect(), ..ErasedKeys::default() };
+        for (row, group) in groups.iter().enumerate() {
+            let Some(group) = *group else { continue };
             for (place, key) in arguments {
                 let Some(value) = key.value(row) else { continue };
                 let call = &self.fold.aggregates[usize::from(place.0)].call;
@@ -358,102 +475,6 @@ impl<'a> Planner<'a> {
         }
         Ok(erased)
     }
-
-    /// Returns the notice for groups that stay.
-    fn counting_notice(&self) -> String {
-        let Planner { name, fold, .. } = *self;
-        let mut notice = format!(
-            "view \"{name}\" does not group by the columns of the condition, so it keeps its \
-             history and goes on counting the events that satisfy it; REBUILD VIEW {name} WITH \
-             (accept_history_loss = true) gives up both"
-        );
-
-        // A condition finds groups only by the columns that their keys identify.
-        let keys = list(fold.groups.iter().flat_map(|key| columns_read(fold, &*key.expression)));
-        let groups = fold.groups.iter().enumerate();
-        let groups = groups.filter(|(index, _)| fold.window.is_none_or(|it| it.group != *index));
-        let found =
-            list(groups.filter_map(
-                |(_, key)| match self.holding(&*key.expression, &key.data_type) {
-                    Holding::Key(own) => Some(own.part.to_string()),
-                    _ => self.identified(&*key.expression),
-                },
-            ));
-        if !keys.is_empty() {
-            notice += &format!(". Its keys ({keys}) stay; {}", remedy(&found));
-        }
-
-        let kept = fold.aggregates.iter().filter(|it| may_keep_names(it) && !shows_key(it));
-        let kept = Vec::from_iter(kept.flat_map(|it| it.arguments.iter().zip(&it.call.arguments)));
-        let values = list(kept.iter().flat_map(|it| self.other_values(&**it.0, it.1)));
-        let found = list(kept.iter().filter_map(|it| self.identified(&**it.0)));
-        if !values.is_empty() {
-            notice +=
-                &format!(". The values in its aggregates ({values}) stay; {}", remedy(&found));
-        }
-        notice
-    }
-
-    /// Returns the columns of which an argument may have something else than the key.
-    fn other_values(&self, argument: &dyn Evaluate, data_type: &DataType) -> BTreeSet<String> {
-        let is_only_key = match self.holding(argument, data_type) {
-            Holding::Key(key) => key.is_total || key.spelling.is_none_or(|it| it.is_injective()),
-            _ => false,
-        };
-        let document = self.keys.and_then(document_of).filter(|_| !is_only_key);
-        let mut columns = columns_read(self.fold, argument);
-        columns.retain(|column| document == Some(column.as_str()) || !self.may_read(column));
-        columns
-    }
-
-    /// Returns the column that an expression identifies, unless the condition reads it.
-    fn identified(&self, expression: &dyn Evaluate) -> Option<String> {
-        let mut fields = self.fold.input.fields().iter().enumerate();
-        let is_identity =
-            |index| matches!(expression.derivation(index), Derivation::Identity { .. });
-        let (_, field) = fields.find(|(index, _)| is_identity(*index))?;
-        (!self.may_read(field.name())).then(|| field.name().clone())
-    }
-}
-
-/// Returns the notice for a fold that loses groups.
-pub(super) fn groups_notice(name: &str) -> String {
-    format!(
-        "view \"{name}\" loses the groups that satisfy the condition, with their history; its \
-         other groups keep theirs"
-    )
-}
-
-/// Returns the notice for a fold whose grouping key has the erased key for only some events.
-fn keyless_notice(name: &str) -> String {
-    format!(
-        "view \"{name}\" goes on counting such an event only if its group does not have the key, \
-         as a NULL in an operand or a CASE can cause"
-    )
-}
-
-/// Returns the notice for a view that has a key only in another spelling.
-pub(super) fn spelling_notice(name: &str) -> String {
-    format!(
-        "view \"{name}\" has the erased keys in another spelling, such as lower case or within a \
-         longer text; a key that it spells alike keeps only its retained events"
-    )
-}
-
-fn remedy(columns: &str) -> String {
-    if columns.is_empty() {
-        return "if they identify a person, only such a rebuild erases them, unless they are a \
-                field of JSON that a DELETE can name"
-            .to_owned();
-    }
-    let columns = columns.replace(", ", " or ");
-    format!(
-        "if they identify a person, erase them by a DELETE whose condition names only {columns}"
-    )
-}
-
-fn list(columns: impl Iterator<Item = String>) -> String {
-    Vec::from_iter(BTreeSet::from_iter(columns)).join(", ")
 }
 
 /// Returns true for the aggregate that the dialect adds to show a `JSONB` grouping key.
@@ -467,19 +488,4 @@ fn keeps_arguments(column: &AggregateColumn) -> bool {
         || column.collector.is_some()
         || is_decided_by_one_row(&column.call)
         || matches!(column.call.aggregate, Aggregate::FrequentItems { .. } | Aggregate::Model(_))
-}
-
-/// Returns true if an aggregate keeps more than amounts and times. An integer that is kept for its
-/// identity, as by `top_k` or `DISTINCT`, may be the number of a customer.
-fn may_keep_names(column: &AggregateColumn) -> bool {
-    let call = &column.call;
-    let takes_amounts = matches!(
-        call.aggregate,
-        Aggregate::Min
-            | Aggregate::Max
-            | Aggregate::Model(_)
-            | Aggregate::Collected { name: "median" | "percentile_cont", .. }
-    );
-    let is_name = |it: &DataType| !is_measurement(it) || (it.is_integer() && !takes_amounts);
-    keeps_arguments(column) && call.arguments.iter().any(is_name)
 }

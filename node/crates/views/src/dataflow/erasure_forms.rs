@@ -1,0 +1,127 @@
+//! The *forms* in which state can have a part of an erased key.
+//!
+//! Form 0 is the part itself. Each other is a [spelling](crate::fold::Derivation) of it, such as its
+//! lower case, or a value that has it. Each part of a key can be in another form.
+
+use std::sync::Arc;
+
+use arrow::array::ArrayRef;
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
+
+use crate::fold::{Embedding, Evaluate, spell, text_of};
+
+/// The form of the JSON documents whose fields are parts of the key.
+pub(super) const DOCUMENT_FORM: usize = 1;
+
+/// A form after the first.
+#[derive(Clone, Debug)]
+pub(super) enum Form {
+    /// An earlier form, as an expression converts it.
+    Spelled { earlier: usize, spelling: Spelling },
+    /// An earlier form, in whose place some rows have a constant.
+    Chosen {
+        earlier: usize,
+        /// The constants that no erased key may equal, because those rows could not come back.
+        reserved: Vec<String>,
+    },
+    /// A value that has one part or all parts among its components.
+    Embedded(Embedding),
+    /// A JSON document. The first parts of the key are at these paths.
+    Document(Vec<Vec<String>>),
+}
+
+/// An expression over one part of a key.
+#[derive(Clone, Debug)]
+pub(super) struct Spelling {
+    pub expression: Arc<dyn Evaluate>,
+    /// The type in which it reads the part.
+    pub input: DataType,
+}
+
+/// The part that a [widened](super::erasure_trace) erasure compares by one spelled form.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Widening {
+    pub part: usize,
+    pub form: usize,
+}
+
+/// The forms of one erasure, by their numbers.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Forms(Vec<Form>);
+
+impl Forms {
+    /// Returns a form, unless it is the first.
+    pub fn get(&self, form: usize) -> Option<&Form> {
+        self.0.get(form.checked_sub(1)?)
+    }
+
+    /// Returns the number of a form, if it has one. Equal expressions give equal forms.
+    pub fn find(&self, form: &Form) -> Option<usize> {
+        let text = format!("{form:?}");
+        Some(1 + self.0.iter().position(|known| format!("{known:?}") == text)?)
+    }
+
+    /// Returns the number of a form, and adds it if it is new.
+    pub fn add(&mut self, form: Form) -> usize {
+        self.find(&form).unwrap_or_else(|| {
+            self.0.push(form);
+            self.0.len()
+        })
+    }
+
+    /// Returns the paths of the parts that are fields of JSON.
+    pub fn paths(&self) -> &[Vec<String>] {
+        if let Some(Form::Document(paths)) = self.get(DOCUMENT_FORM) { paths } else { &[] }
+    }
+
+    pub fn embedding(&self, form: usize) -> Option<&Embedding> {
+        if let Form::Embedded(embedding) = self.get(form)? { Some(embedding) } else { None }
+    }
+
+    /// Returns true if no two keys look alike in a form.
+    pub fn is_exact(&self, form: usize) -> bool {
+        match self.get(form) {
+            None | Some(Form::Document(_)) => true,
+            Some(Form::Spelled { earlier, spelling }) => {
+                spelling.expression.is_injective() && self.is_exact(*earlier)
+            }
+            Some(Form::Chosen { .. }) => false,
+            Some(Form::Embedded(embedding)) => embedding.is_exact(),
+        }
+    }
+
+    /// Converts one plain value to a form. Returns `None` if it has no such spelling, or if the
+    /// form is a composed value. The field of a document stays plain.
+    pub fn convert(&self, form: usize, plain: &ArrayRef) -> Option<ArrayRef> {
+        match self.get(form) {
+            None | Some(Form::Document(_)) => Some(Arc::clone(plain)),
+            Some(Form::Spelled { earlier, spelling }) => {
+                let value = cast(&self.convert(*earlier, plain)?, &spelling.input).ok()?;
+                spell(&*spelling.expression, &value)
+            }
+            Some(Form::Chosen { earlier, .. }) => self.convert(*earlier, plain),
+            Some(Form::Embedded(_)) => None,
+        }
+    }
+
+    /// Returns true if one plain value equals a reserved constant of a form, in any spelling on the
+    /// way to that form.
+    pub fn is_reserved(&self, mut form: usize, plain: &ArrayRef) -> bool {
+        let mut constants: Vec<&String> = Vec::new();
+        loop {
+            let text = self.convert(form, plain).and_then(|value| text_of(&value));
+            if text.is_some_and(|text| constants.contains(&&text)) {
+                return true;
+            }
+            form = match self.get(form) {
+                Some(Form::Chosen { earlier, reserved }) => {
+                    constants.extend(reserved);
+                    *earlier
+                }
+                Some(Form::Spelled { earlier, .. }) => *earlier,
+                _ => return false,
+            };
+        }
+    }
+}
