@@ -40,6 +40,15 @@ def lagged(spelling: str, partition: str = "{t}") -> str:
     return f"{FINAL}SELECT {{t}} AS t, {{c}} AS c, at, {call} AS v FROM $"
 
 
+def preceded(stream: str, values: str = "a.t, a.c, b.c AS d") -> str:
+    """Joins the events of a stream to those of their tenant two minutes earlier."""
+    events = "(SELECT {t} AS t, {c} AS c, at FROM"
+    return (
+        f"{FINAL}SELECT {values} FROM {events} {stream}) a LEFT JOIN {events} $) b ON a.t = b.t"
+        " AND b.at BETWEEN a.at - INTERVAL '2 minutes' AND a.at - INTERVAL '1 minute'"
+    )
+
+
 # Each view, and a query that gives the same over it as over its query without her events.
 ALL = "SELECT * FROM $"
 WHOLE_KEYS = "SELECT * FROM $ WHERE t IS NOT NULL AND c IS NOT NULL"
@@ -104,10 +113,12 @@ FORMS: Views = {
     "converted_arrays": (daily("to_json(array_agg({c} ORDER BY at))"), LISTS),
     "listed_objects": (daily("json_agg(json_build_object('c', {c}) ORDER BY at)"), LISTS),
     "neighbours": (
-        FINAL + "WITH o AS (SELECT {t} AS t, {c} AS c, at FROM $) SELECT a.t, a.c, b.c AS d FROM o a"
+        FINAL
+        + "WITH o AS (SELECT {t} AS t, {c} AS c, at FROM $) SELECT a.t, a.c, b.c AS d FROM o a"
         " JOIN o b ON a.t = b.t AND b.at BETWEEN a.at AND a.at + INTERVAL '1 hour'",
         ALL,
     ),
+    "predecessors": (preceded("$"), ALL),
     "hashed_lag": (lagged("md5"), ALL),
     "spelled_lag": (lagged("upper"), ALL),
     "spelled_outer": (HASHED.replace("md5", "upper") + " LEFT JOIN items USING (item)", ALL),
@@ -245,6 +256,13 @@ class ErasedTenants(FoldCase):
         self.erase()
         self.assert_rows(node, "SELECT t, v FROM filled ORDER BY t", ("t1", None), ("t2", ANN))
 
+    def test_the_other_input_of_an_outer_join_supplies_her_tenant(self) -> None:
+        node = Node(*FLAGS)
+        self.start_with(node, COLUMNS, {"v": (preceded("saved", "a.t, b.c"), ALL)})
+        node.sql(f"DELETE FROM orders WHERE {self.condition}")
+        self.assert_rows(node, f"SELECT t FROM v WHERE c = '{ANN}'", ("t2",))
+        self.assert_rows(node, "SELECT count(*), count(c) FROM v WHERE t = 't1'", (3, 1))
+
     def test_a_partition_that_tenants_share_keeps_her_namesake(self) -> None:
         node = Node(*FLAGS)
         view = lagged("", "CASE WHEN item = 2 THEN {t} END")
@@ -284,7 +302,8 @@ class ErasedTenants(FoldCase):
         views = {
             "buyers": f"AS {BUYERS}",
             "obscured": DATAFLOW + "SELECT {t} AS t, regexp_replace({c}, 'a+', 'b') AS c FROM $",
-            "paired": FINAL + "SELECT a.tenant AS t, b.doc->>'c' AS c, b.tenant AS u, a.doc->>'c' AS d"
+            "paired": FINAL
+            + "SELECT a.tenant AS t, b.doc->>'c' AS c, b.tenant AS u, a.doc->>'c' AS d"
             " FROM $ a JOIN $ b ON a.item = b.item AND a.at = b.at",
         }
         node = Node(*FLAGS)

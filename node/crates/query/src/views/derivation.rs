@@ -106,6 +106,12 @@ pub(crate) fn is_text_cast(spelling: &Expr) -> bool {
     }
 }
 
+/// See [`Evaluate::is_integer_cast`].
+pub(crate) fn is_integer_cast(spelling: &Expr) -> bool {
+    let cast = spelling.downcast_ref::<CastExpr>();
+    cast.is_some_and(|cast| cast.cast_type().is_integer() && cast.expr().is::<Column>())
+}
+
 /// See [`Evaluate::unmasked`].
 pub(crate) fn unmasked(expr: &Expr) -> Option<Expr> {
     let mut results = results_of(expr.downcast_ref::<CaseExpr>()?);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::erasure_forms::{DOCUMENT_FORM, Widening};
-use super::erasure_mentions::{Origin, Share};
+use super::erasure_mentions::{Origin, OriginKind, Share};
 
 /// Stands for the part in a composed value that has all of them.
 pub(super) const ALL_PARTS: usize = usize::MAX;
@@ -206,7 +206,14 @@ impl Trace {
     /// Returns the trace for an operator that takes every key in a row for the row's own.
     pub fn owned(&self) -> Trace {
         let revealing = self.columns.iter().filter(|value| value.reveals());
-        let is_mixed = 1 < BTreeSet::from_iter(revealing.map(|value| value.origin())).len();
+        let origins = Vec::from_iter(BTreeSet::from_iter(revealing.map(|value| value.origin())));
+        let is_mixed = match origins[..] {
+            // The tenant of the row is that of the joined event too.
+            [None, Some(Origin { kind: OriginKind::ScopedSide { unjoined }, .. })] => {
+                self.partial_key().is_none_or(|parts| parts.contains(&unjoined))
+            }
+            _ => 1 < origins.len(),
+        };
         let values = self.columns.iter().map(|value| value.owned());
         self.with(values.map(|value| if is_mixed { value.in_some_rows() } else { value }))
     }

@@ -167,7 +167,7 @@ impl Trace {
         }
 
         // A key that is spelled alike loses its rows too, and only events can bring them back.
-        let is_injective = spelling.expression.is_injective();
+        let is_injective = spelling.is_injective();
         let spelled = Form::Spelled { earlier, spelling };
         let can_find = match (self.widening, self.flow) {
             (Some(wide), _) if earlier == 0 && part == wide.part => {

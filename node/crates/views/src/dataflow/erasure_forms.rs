@@ -50,6 +50,14 @@ pub(super) struct Widening {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Forms(Vec<Form>);
 
+impl Spelling {
+    /// Returns true if it gives no two keys the same value.
+    pub fn is_injective(&self) -> bool {
+        self.expression.is_injective()
+            || (self.input.is_integer() && self.expression.is_integer_cast())
+    }
+}
+
 impl Forms {
     /// Returns a form, unless it is the first.
     pub fn get(&self, form: usize) -> Option<&Form> {
@@ -84,7 +92,7 @@ impl Forms {
         match self.get(form) {
             None | Some(Form::Document(_)) => true,
             Some(Form::Spelled { earlier, spelling }) => {
-                spelling.expression.is_injective() && self.is_exact(*earlier)
+                spelling.is_injective() && self.is_exact(*earlier)
             }
             Some(Form::Chosen { .. }) => false,
             Some(Form::Embedded(embedding)) => embedding.is_exact(),

@@ -20,9 +20,9 @@ use super::erasure_plan::ErasurePlan;
 use super::erasure_trace::{KEEPS_VALUES, Obstacle};
 use super::graph::NodeId;
 
-const LACKS_SCOPE: Obstacle = "may have deleted values in the results of a window function, but \
-     stores the field by which it partitions only within a document; select that field as a \
-     column, in a subquery below the function and in the view";
+const LACKS_SCOPE: Obstacle = "may have deleted values in the results of a window function or an \
+     outer join, but stores the field by which it partitions or joins only within a document; \
+     select that field as a column, in a subquery over the stream and in the view";
 
 /// The function or the input of a join that has brought values of other events into a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +41,8 @@ pub(super) enum OriginKind {
     ScopedFunction,
     /// The optional side of a left or right join.
     Side,
+    /// One that is joined on all parts of the key but this, as on the tenant of a customer.
+    ScopedSide { unjoined: usize },
     /// A side of a full join.
     FullSide,
     /// Several of those, or one and the row itself. Nothing finds the key in such a value.
@@ -95,7 +97,12 @@ impl Origin {
 
     /// Returns true for an input of a join.
     pub fn is_side(self) -> bool {
-        matches!(self.kind, OriginKind::Side | OriginKind::FullSide)
+        matches!(self.kind, OriginKind::Side | OriginKind::ScopedSide { .. } | OriginKind::FullSide)
+    }
+
+    /// Returns true if the row has the parts of the key that the origin lacks.
+    fn is_scoped(self) -> bool {
+        matches!(self.kind, OriginKind::ScopedFunction | OriginKind::ScopedSide { .. })
     }
 
     /// Returns true for the two sides of one full join.
@@ -116,7 +123,7 @@ impl Trace {
                 // differ from this state.
                 let is_document =
                     |it: &Value| matches!(it, Value::Key { form, .. } if self.is_document(*form));
-                if origin.kind == OriginKind::ScopedFunction
+                if origin.is_scoped()
                     && self.columns.iter().any(is_document)
                     && (0..self.fields).any(|part| !parts.contains(&part))
                 {
@@ -141,7 +148,7 @@ impl Trace {
 
         // The row supplies the other parts. If it supplied all, the key would be its own.
         let present = alone.present_parts();
-        if origin.kind == OriginKind::ScopedFunction && !present.is_empty() {
+        if origin.is_scoped() && !present.is_empty() {
             for (own, value) in alone.columns.iter_mut().zip(&self.columns) {
                 if self.part_in(*value).is_some_and(|part| !present.contains(&part)) {
                     *own = *value;

@@ -13,17 +13,15 @@
 //! it has its whole input. Otherwise it gets the retained events again.
 
 use std::collections::BTreeMap;
-use std::iter::repeat_n;
 
 use super::erasure_columns::{Flow, Trace, Value};
 use super::erasure_finders::Finder;
-use super::erasure_mentions::{Origin, OriginKind};
+use super::erasure_mentions::Origin;
 use super::erasure_plan::{Action, ErasureEffect, Guard, Port, Remainder, Task};
 use super::erasure_replay::routes;
 use super::erasure_trace::{KEEPS_VALUES, Obstacle, Tracer};
 use super::graph::{NodeId, Operator};
 use super::group::Group;
-use super::join::{Join, UnpairedRows};
 use super::purge::{Map, Purge};
 use super::schedule::SchedulePart;
 use super::timer::Comparison;
@@ -33,8 +31,6 @@ const HAS_FORGOTTEN: Obstacle = "keeps only the best rows or values of an input 
 pub(super) const HAS_FREED: Obstacle = "frees its state by a watermark, and has computed rows of \
                                         other keys from the deleted events, so it cannot take \
                                         those back";
-const HAS_NESTED_KEY: Obstacle =
-    "joins on a range and on an array or struct, so it cannot list rows";
 
 /// The trace of an output, unless the erasure ends before it.
 pub(super) type Traced = Result<Option<Trace>, Obstacle>;
@@ -300,106 +296,6 @@ impl Tracer<'_> {
             })
     }
 
-    pub(super) fn join(&mut self, id: NodeId, join: &Join, inputs: &[Option<Trace>]) -> Traced {
-        let mut sides = Vec::new();
-        for (side, trace) in inputs.iter().enumerate() {
-            let Some(trace) = trace else { continue };
-            sides.extend(self.join_input(id, join, side, trace)?.map(|rows| (side, rows)));
-        }
-        let Some((_, first)) = sides.first() else { return Ok(None) };
-        let width = self.graph.nodes[id].schema.fields().len();
-        let mut output = first.with(repeat_n(Value::Other, width));
-
-        // If both inputs lose rows and are joined on the key, erased rows match only each other.
-        let join_key = |(side, rows): &(usize, Trace)| {
-            rows.of(join.inputs[*side].key_columns()).finder().filter(|it| it.is_total)
-        };
-        let has_both = sides.len() == 2;
-        let is_apart =
-            has_both && join_key(&sides[0]).is_some_and(|key| Some(key) == join_key(&sides[1]));
-
-        // A row of the other input must outlast a pair that can no longer be retracted.
-        let is_optional = |side: usize| join.inputs[1 - side].unpaired != UnpairedRows::Never;
-        let kind = if join.is_full() { OriginKind::FullSide } else { OriginKind::Side };
-        let origin = |index| Origin { node: id, index, kind };
-        for (side, rows) in &mut sides {
-            let shares = self.is_bounded[id] && is_optional(*side) && !is_apart;
-            let mut origins = rows.columns.iter().filter_map(|value| value.origin());
-            if (shares || has_both) && origins.any(|it| it.kind == OriginKind::ScopedFunction) {
-                return Err(HAS_FREED);
-            }
-            if shares && rows.reveals_own() {
-                self.plan.effects.insert(ErasureEffect::Final);
-                rows.columns.iter_mut().for_each(|value| *value = value.shared_by(origin(*side)));
-                if join.is_full() {
-                    output.columns.fill(Value::Other.shared_by(origin(1 - *side)));
-                }
-            }
-        }
-
-        let both_lose = has_both && sides.iter().all(|(_, rows)| rows.reveals_own());
-        let is_inner = !is_optional(0) && !is_optional(1);
-        let unjoined = unjoined_part(join, &sides).filter(|_| is_inner);
-        for (side, rows) in &sides {
-            let input = &join.inputs[*side];
-            let is_shown = join.shows_pairs || input.unpaired != UnpairedRows::Never;
-            if rows.flow != Flow::Retracted {
-                output.flow = Flow::Stored;
-            }
-            let is_total = !both_lose || (is_apart && !is_optional(*side));
-            let shown = &rows.columns[..if is_shown { input.width } else { 0 }];
-            let start = if join.shows_pairs { side * join.inputs[0].width } else { 0 };
-            for (own, value) in output.columns[start..].iter_mut().zip(shown) {
-                *own = match unjoined.zip(rows.part_in(*value)) {
-                    _ if is_total => *value,
-                    Some((unjoined, part)) if part != unjoined => *value,
-                    Some(_) => rows.mask(*value).unwrap_or(*value),
-                    None => value.in_some_rows(),
-                };
-            }
-        }
-        if let [(side, rows)] = &sides[..]
-            && join.shows_pairs
-            && rows.flow != Flow::Retracted
-            && !is_optional(*side)
-        {
-            add_equal_columns(join, *side, rows, &mut output);
-        }
-        Ok(Some(output))
-    }
-
-    /// Adds the tasks for one input of a join, and returns the trace of its rows.
-    fn join_input(&mut self, id: NodeId, join: &Join, side: usize, trace: &Trace) -> Traced {
-        if trace.flow == Flow::Retracted {
-            return Ok(Some(trace.clone()));
-        }
-        let input = &join.inputs[side];
-        if trace.reveals() && join.bands.is_some() && !input.has_plain_key() {
-            return Err(HAS_NESTED_KEY);
-        }
-
-        // A row whose matches are freed would be retracted as if it had had none. A full join
-        // must tell its other input of the loss, and a row that mentions the key must stay, so
-        // those go by the stored degrees instead.
-        let has_degrees = input.unpaired != UnpairedRows::Never;
-        let uses_degrees = join.is_full() || (has_degrees && trace.has_mentions());
-        if uses_degrees && self.is_bounded[id] {
-            self.plan.outer_joins.insert(id);
-        }
-        let can_retract = !has_degrees || uses_degrees || trace.finder().is_none();
-        let Some(mut rows) = self.site(id, side, trace, can_retract)? else { return Ok(None) };
-
-        // A row with a null in its join key or span is not stored, but may be shown unpaired. An
-        // erased key has no null.
-        let is_key = |it: &usize| matches!(rows.columns[*it], Value::Key { is_total: true, .. });
-        let is_stored = join.bands.is_none() && input.key_columns().iter().all(is_key);
-        if !is_stored && matches!(input.unpaired, UnpairedRows::Unmatched | UnpairedRows::Marked) {
-            rows.flow = Flow::Stored;
-            self.unretracted = self.unretracted.max(Remainder::Exceptions);
-        }
-        Ok(Some(rows))
-    }
-
     /// Adds the tasks of any outlet of a node whose output has this trace.
     pub(super) fn outlet(&mut self, node: NodeId, mut rows: Trace) -> Traced {
         let outlets = &self.graph.expiry.outlets;
@@ -422,38 +318,5 @@ impl Tracer<'_> {
             rows = rows.found_by(finder);
         }
         Ok(Some(Trace { flow: Flow::Stored, ..rows }))
-    }
-}
-
-/// Returns the only part of a key of several on which two inputs are not joined. The others, such as
-/// the tenant, are then those of both events of a pair.
-fn unjoined_part(join: &Join, sides: &[(usize, Trace)]) -> Option<usize> {
-    let [(_, left), (_, right)] = sides else { return None };
-    let mut parts = Vec::from_iter(0..left.parts);
-    for (one, other) in join.inputs[0].key_columns().into_iter().zip(join.inputs[1].key_columns()) {
-        let value = left.columns[one];
-        if matches!(value, Value::Key { is_total: true, .. }) && value == right.columns[other] {
-            parts.retain(|part| Some(*part) != left.part_in(value));
-        }
-    }
-    (parts.len() == 1 && 1 < left.parts).then(|| parts[0])
-}
-
-/// Marks the columns of a join's other input that equal the key in every pair with `rows`.
-fn add_equal_columns(join: &Join, side: usize, rows: &Trace, output: &mut Trace) {
-    let (input, other) = (&join.inputs[side], &join.inputs[1 - side]);
-    let is_always_paired = input.unpaired == UnpairedRows::Never;
-    let start = (1 - side) * join.inputs[0].width;
-    for (own, equal) in input.key_columns().into_iter().zip(other.key_columns()) {
-        let value = rows.columns[own];
-        // A key of several columns is found only if every copy of it is in all its rows.
-        let can_be_found = is_always_paired || rows.parts == 1;
-        if matches!(value, Value::Key { .. } | Value::Masked { .. })
-            && equal < other.width
-            && can_be_found
-        {
-            output.columns[start + equal] =
-                if is_always_paired { value } else { value.in_some_rows() };
-        }
     }
 }

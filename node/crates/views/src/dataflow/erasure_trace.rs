@@ -72,7 +72,7 @@ impl Graph {
         self.plan_by(sources, paths, None).or_else(|obstacle| {
             // An injective spelling costs no other key its history, so those come first.
             let mut spellings = self.spellings(paths);
-            spellings.sort_by_key(|spelling| !spelling.expression.is_injective());
+            spellings.sort_by_key(|spelling| !spelling.is_injective());
             let mut widenings =
                 spellings.iter().flat_map(|it| (0..parts).map(move |part| (part, it)));
             widenings.find_map(|wide| self.plan_by(sources, paths, Some(wide)).ok()).ok_or(obstacle)

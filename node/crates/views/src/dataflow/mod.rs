@@ -67,6 +67,7 @@ mod erasure_keys;
 mod erasure_listings;
 mod erasure_masks;
 mod erasure_mentions;
+mod erasure_pairs;
 mod erasure_plan;
 mod erasure_replay;
 mod erasure_restore;

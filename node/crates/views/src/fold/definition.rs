@@ -74,6 +74,11 @@ pub trait Evaluate: Send + Sync + Debug {
         false
     }
 
+    /// Returns true if a [spelling](Derivation) is known to be one cast to a type of integer.
+    fn is_integer_cast(&self) -> bool {
+        false
+    }
+
     /// Returns true if a [spelling](Derivation) is known to give no two keys the same value.
     fn is_injective(&self) -> bool {
         false

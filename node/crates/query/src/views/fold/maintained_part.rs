@@ -36,7 +36,8 @@ use super::aggregate_calls::{Call, added_call_of, call_of, grouping_sets_refusal
 use super::flatten::flatten;
 use crate::views::components::components;
 use crate::views::derivation::{
-    choices, derivation, fallbacks, is_injective, is_text_cast, json_column, mask, unmasked,
+    choices, derivation, fallbacks, is_injective, is_integer_cast, is_text_cast, json_column, mask,
+    unmasked,
 };
 use crate::views::evaluate_error;
 use crate::views::json_fields::{field_paths, over_field, over_fields};
@@ -138,6 +139,10 @@ impl Evaluate for Physical {
 
     fn is_text_cast(&self) -> bool {
         is_text_cast(&self.0)
+    }
+
+    fn is_integer_cast(&self) -> bool {
+        is_integer_cast(&self.0)
     }
 
     fn is_injective(&self) -> bool {
