@@ -241,8 +241,8 @@ impl Trace {
         }
     }
 
-    /// Returns the present parts, if some are missing and nothing else reveals the key. Such a part, as
-    /// the tenant of a customer, belongs to other keys too.
+    /// Returns the present parts, if some are missing and nothing else reveals the key. Such a
+    /// part, as the tenant of a customer, belongs to other keys too.
     pub fn partial_key(&self) -> Option<BTreeSet<usize>> {
         let has_more = self
             .own_values()

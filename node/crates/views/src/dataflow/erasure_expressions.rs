@@ -144,8 +144,8 @@ impl Trace {
         Some(shown.in_form(forms.add(Form::Chosen { earlier, reserved })))
     }
 
-    /// Returns a value in another spelling, if rows can be found by that. `is_total` is false if the
-    /// expression gives that spelling only in some rows.
+    /// Returns a value in another spelling, if rows can be found by that. `is_total` is false if
+    /// the expression gives that spelling only in some rows.
     fn spelled(
         &self,
         value: Value,

@@ -113,8 +113,8 @@ impl Trace {
         Some(Finder { copies, is_total: false, tag: None })
     }
 
-    /// Returns the columns with the first form in which all erased rows have a part. A form does not
-    /// count if one of its columns may be of another event.
+    /// Returns the columns with the first form in which all erased rows have a part. A form does
+    /// not count if one of its columns may be of another event.
     fn total_places(&self, part: usize) -> Option<Vec<Place>> {
         let mut places = self.places_of(part);
         places.retain(|place| matches!(self.columns[place.0], Value::Key { .. }));

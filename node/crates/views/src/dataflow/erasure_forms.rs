@@ -1,7 +1,7 @@
 //! The *forms* in which state can have a part of an erased key.
 //!
-//! Form 0 is the part itself. Each other is a [spelling](crate::fold::Derivation) of it, such as its
-//! lower case, or a value that has it. Each part of a key can be in another form.
+//! Form 0 is the part itself. Each other is a [spelling](crate::fold::Derivation) of it, such as
+//! its lower case, or a value that has it. Each part of a key can be in another form.
 
 use std::sync::Arc;
 

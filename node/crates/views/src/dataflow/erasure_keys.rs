@@ -1,8 +1,8 @@
 //! Recognizes erased keys in rows, by their hashes.
 //!
-//! The hash of a key covers the numbers of its [forms](super::erasure_forms), so that the lower case
-//! of one key is not taken for another key. If some parts are within composed values, the hash of
-//! the others starts a [chain](crate::fold::Embedding) through those.
+//! The hash of a key covers the numbers of its [forms](super::erasure_forms), so that the lower
+//! case of one key is not taken for another key. If some parts are within composed values, the hash
+//! of the others starts a [chain](crate::fold::Embedding) through those.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -55,8 +55,8 @@ pub(super) struct Tracer<'a> {
 
 impl Graph {
     /// Plans the removal of some keys from all state after these sources. A source without columns
-    /// is only read again. With `paths`, the first parts of the key are fields of JSON, in the order
-    /// of their columns.
+    /// is only read again. With `paths`, the first parts of the key are fields of JSON, in the
+    /// order of their columns.
     ///
     /// # Errors
     /// Returns why the keys cannot be removed.
