@@ -210,20 +210,18 @@ impl Search {
         (!locations.is_empty()).then_some(Search { locations, start, hash })
     }
 
-    /// Returns for each value whether it may have been made from an erased key. `scopes` has the
-    /// scope of each value, or one for all.
-    pub fn find(
+    /// Returns the ends of the chains that lead from any of `scopes` through one value. There are
+    /// some if the value may have been made from an erased key.
+    pub fn ends(
         &self,
-        values: &ArrayRef,
-        scopes: &[KeyHash],
+        value: (&ArrayRef, usize),
+        scopes: &BTreeSet<KeyHash>,
         hashes: &BTreeSet<KeyHash>,
-    ) -> Vec<bool> {
-        let found = (0..values.len()).zip(scopes.iter().cycle()).map(|(row, scope)| {
-            // Only the start that the statement has used leads to any of the hashes.
-            let starts = BTreeSet::from([self.start, scoped_start(self.start, *scope, self.hash)]);
-            !follow(self.locations.iter(), (values, row), starts, hashes, self.hash).is_empty()
-        });
-        found.collect()
+    ) -> BTreeSet<KeyHash> {
+        // Only the start that the statement has used leads to any of the hashes.
+        let scoped = scopes.iter().map(|scope| scoped_start(self.start, *scope, self.hash));
+        let starts = scoped.chain([self.start]).collect();
+        follow(self.locations.iter(), value, starts, hashes, self.hash)
     }
 }
 

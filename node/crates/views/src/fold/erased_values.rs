@@ -2,19 +2,20 @@
 //!
 //! A set, a list or `top_k` loses the erased values, and the replay gives it only events that have
 //! one. An aggregate that one row decides becomes empty if that row has one, and gets all events
-//! again.
+//! again. If groups are erased too, all their aggregates get all their events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_core::lineage::{ErasedKeys, KeyHash};
-use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
-use arrow::compute::{and, cast};
+use arrow::array::{ArrayRef, RecordBatch};
+use arrow::compute::cast;
 
 use super::definition::{AggregateColumn, Definition, Evaluate, EvaluateError};
 use super::embedding::Search;
+use super::erased_groups::{ErasedGroups, ErasureTarget, GroupSearch};
 use super::error::{CorruptState, FoldError};
-use super::inherit::{HashKey, KeyHasher, Never, failed};
+use super::inherit::{HashKey, failed, passing};
 use crate::aggregate::{Aggregate, AggregateCall, StateError, States};
 use crate::group::{KeyCodec, KeyColumn, KeyError};
 
@@ -22,16 +23,20 @@ use crate::group::{KeyCodec, KeyColumn, KeyError};
 #[derive(Debug)]
 pub(super) struct ErasedValues {
     definition: Arc<Definition>,
-    hasher: KeyHasher,
+    hash: HashKey,
     keys: ErasedKeys,
+    /// For each argument, the search in the grouping keys for the parts of the key that it lacks.
+    scopes: BTreeMap<(u16, u16), GroupSearch>,
     /// The searches in those arguments that have the keys among their components.
     searches: BTreeMap<(u16, u16), Search>,
 }
 
-/// The filter that passes the events which give an aggregate an erased value.
+/// The filter that passes the events which give an aggregate an erased value, or whose group is
+/// erased.
 #[derive(Debug)]
-struct HasErasedValue {
+struct IsErased {
     erased: Arc<ErasedValues>,
+    groups: Option<Arc<ErasedGroups>>,
     aggregate: usize,
     column: AggregateColumn,
 }
@@ -43,25 +48,30 @@ pub fn is_decided_by_one_row(call: &AggregateCall) -> bool {
     matches!(call.aggregate, Min | Max | First { .. } | Last { .. } | ArgMin | ArgMax)
 }
 
-/// Returns the hashes of values of one argument of one aggregate. `groups` has the hash of the
-/// grouping keys for each value, or one for all.
+/// Returns the hashes of values of one argument of one aggregate. `scope` stands for the parts of
+/// the key that the grouping keys have.
 ///
 /// # Errors
 /// Fails if the values have a type that cannot be stored.
 pub fn value_hashes(
-    groups: &[KeyHash],
-    (aggregate, argument): (u16, u16),
+    scope: KeyHash,
+    place: (u16, u16),
     values: &ArrayRef,
     hash: HashKey,
 ) -> Result<Vec<KeyHash>, KeyError> {
-    let place = [aggregate.to_le_bytes(), argument.to_le_bytes()].concat();
+    Ok(encoded(values)?.iter().map(|value| value_hash(scope, place, value, hash)).collect())
+}
+
+fn value_hash(scope: KeyHash, place: (u16, u16), value: &[u8], hash: HashKey) -> KeyHash {
+    hash(&[&scope[..], &place.0.to_le_bytes(), &place.1.to_le_bytes(), value].concat())
+}
+
+fn encoded(values: &ArrayRef) -> Result<Vec<Vec<u8>>, KeyError> {
     let column = KeyColumn { data_type: values.data_type().clone(), descending: false };
     let (bytes, ends) =
         KeyCodec::new(vec![column])?.encode_rows(std::slice::from_ref(values), values.len())?;
-    let values =
-        std::iter::once(&0).chain(&ends).zip(&ends).map(|(start, end)| &bytes[*start..*end]);
-    let each = values.zip(groups.iter().cycle());
-    Ok(each.map(|(value, group)| hash(&[&group[..], &place, value].concat())).collect())
+    let bounds = std::iter::once(&0).chain(&ends).zip(&ends);
+    Ok(bounds.map(|(start, end)| bytes[*start..*end].to_vec()).collect())
 }
 
 impl ErasedValues {
@@ -77,7 +87,11 @@ impl ErasedValues {
         if !keys.arguments.iter().all(exists) {
             return Err(CorruptState::OTHER_DEFINITION);
         }
-        let hasher = KeyHasher::new(Arc::clone(definition), keys, hash)?;
+        let mut scopes = BTreeMap::new();
+        for place in &keys.arguments {
+            let target = ErasureTarget::Argument(*place);
+            scopes.insert(*place, GroupSearch::new(definition, keys, target, hash)?);
+        }
         let searches = BTreeMap::from_iter(keys.arguments.iter().filter_map(|place| {
             let column = &definition.aggregates[usize::from(place.0)];
             let components = column.arguments[usize::from(place.1)].components(&definition.input);
@@ -85,8 +99,9 @@ impl ErasedValues {
         }));
         Ok(ErasedValues {
             definition: Arc::clone(definition),
-            hasher,
+            hash,
             keys: keys.clone(),
+            scopes,
             searches,
         })
     }
@@ -127,17 +142,22 @@ impl ErasedValues {
     }
 
     /// Keeps the events of a replay away from all that the aggregates have counted already.
-    pub fn restrict(self: &Arc<Self>, definition: &mut Definition) {
+    pub fn restrict(
+        self: &Arc<Self>,
+        definition: &mut Definition,
+        groups: Option<&Arc<ErasedGroups>>,
+    ) {
         for (aggregate, column) in definition.aggregates.iter_mut().enumerate() {
-            match self.places(aggregate).next() {
-                None => column.filter = Some(Arc::new(Never)),
-                Some(_) if is_decided_by_one_row(&column.call) => {}
-                Some(_) => {
-                    let erased = Arc::clone(self);
-                    let filter = HasErasedValue { erased, aggregate, column: column.clone() };
-                    column.filter = Some(Arc::new(filter));
-                }
+            if self.places(aggregate).next().is_some() && is_decided_by_one_row(&column.call) {
+                continue;
             }
+            let filter = IsErased {
+                erased: Arc::clone(self),
+                groups: groups.cloned(),
+                aggregate,
+                column: column.clone(),
+            };
+            column.filter = Some(Arc::new(filter));
         }
     }
 
@@ -153,8 +173,8 @@ impl ErasedValues {
         scratch.resize(0);
         scratch.resize(1);
         fill(scratch).map_err(damaged)?;
-        let group = [self.hasher.of_key(key)?];
         for place in self.places(aggregate) {
+            let group = [self.scopes[&place].of_key(key, &self.keys.hashes)?];
             let are_erased = |values: &ArrayRef| {
                 self.are_erased(&group, place, values).map_err(|error| StateError::Malformed {
                     what: "an aggregate",
@@ -166,22 +186,31 @@ impl ErasedValues {
         Ok(())
     }
 
+    /// Returns for each value whether it is erased. `groups` has the scopes of each value's group,
+    /// or of one group for all.
     fn are_erased(
         &self,
-        groups: &[KeyHash],
+        groups: &[BTreeSet<KeyHash>],
         place: (u16, u16),
         values: &ArrayRef,
     ) -> Result<Vec<bool>, EvaluateError> {
-        let is_erased = |hash: &KeyHash| self.keys.hashes.contains(hash);
-        let column = &self.definition.aggregates[usize::from(place.0)];
+        let hashes = &self.keys.hashes;
+        let rows = (0..values.len()).zip(groups.iter().cycle());
         if let Some(search) = self.searches.get(&place) {
-            return Ok(search.find(values, groups, &self.keys.hashes));
+            let each = rows.map(|(row, scopes)| search.ends((values, row), scopes, hashes));
+            return Ok(each.map(|ends| !ends.is_empty()).collect());
         }
 
         // A classifier stores its labels as texts, whatever their type is.
+        let column = &self.definition.aggregates[usize::from(place.0)];
         let values = cast(values, &column.call.arguments[usize::from(place.1)]).map_err(failed)?;
-        let hashes = value_hashes(groups, place, &values, self.hasher.hash).map_err(failed)?;
-        Ok(hashes.iter().map(is_erased).collect())
+        let values = encoded(&values).map_err(failed)?;
+        let found = rows.map(|(row, scopes)| {
+            scopes
+                .iter()
+                .any(|it| hashes.contains(&value_hash(*it, place, &values[row], self.hash)))
+        });
+        Ok(found.collect())
     }
 
     fn places(&self, aggregate: usize) -> impl Iterator<Item = (u16, u16)> {
@@ -189,20 +218,18 @@ impl ErasedValues {
     }
 }
 
-impl Evaluate for HasErasedValue {
+impl Evaluate for IsErased {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
-        let groups = self.erased.hasher.of_events(rows)?;
-        let mut is_erased = vec![false; rows.num_rows()];
+        let mut is_erased = match &self.groups {
+            Some(groups) => groups.has_events(rows)?,
+            None => vec![false; rows.num_rows()],
+        };
         for place in self.erased.places(self.aggregate) {
+            let groups = self.erased.scopes[&place].of_events(rows, &self.erased.keys.hashes)?;
             let values = self.column.arguments[usize::from(place.1)].evaluate(rows)?;
             let found = self.erased.are_erased(&groups, place, &values)?;
             is_erased.iter_mut().zip(found).for_each(|(known, found)| *known |= found);
         }
-        let is_erased = BooleanArray::from(is_erased);
-
-        let Some(filter) = &self.column.filter else { return Ok(Arc::new(is_erased)) };
-        let passes = filter.evaluate(rows)?;
-        let passes = passes.as_boolean_opt().ok_or_else(|| failed("a filter is not Boolean"))?;
-        Ok(Arc::new(and(&is_erased, passes).map_err(failed)?))
+        passing(is_erased, self.column.filter.as_ref(), rows)
     }
 }

@@ -8,15 +8,15 @@
 use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
-use alluvium_core::lineage::{Edit, ErasedKeys, KeyHash};
+use alluvium_core::lineage::{Edit, KeyHash};
 use alluvium_core::view::OnError;
 use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
-use arrow::compute::{and, cast};
+use arrow::compute::and;
 
 use super::definition::{Definition, Evaluate, EvaluateError};
-use super::embedding::Search;
+use super::erased_groups::ErasedGroups;
 use super::erased_values::ErasedValues;
-use super::error::{CorruptState, DefinitionError, FoldError};
+use super::error::{CorruptState, FoldError};
 use super::layout::Layout;
 use super::resident::{GroupHeader, merge_each};
 use super::row::{Counts, MetadataRow};
@@ -27,74 +27,6 @@ use crate::aggregate::States;
 
 /// The function that turns encoded values into a [`KeyHash`].
 pub type HashKey = fn(&[u8]) -> KeyHash;
-
-/// Hashes some of the grouping keys of a fold.
-#[derive(Clone, Debug)]
-pub struct KeyHasher {
-    layout: Arc<Layout>,
-    /// The positions of those keys in the encoding, in ascending order.
-    places: Vec<usize>,
-    pub(super) hash: HashKey,
-}
-
-impl KeyHasher {
-    /// Creates a hasher for the columns of `erased`, none of which may be the window.
-    ///
-    /// # Errors
-    /// Fails if the definition is invalid.
-    pub fn new(
-        definition: Arc<Definition>,
-        erased: &ErasedKeys,
-        hash: HashKey,
-    ) -> Result<KeyHasher, DefinitionError> {
-        let layout = Arc::new(Layout::new(definition)?);
-        let is_hashed = |group: usize| erased.columns.iter().any(|it| usize::from(*it) == group);
-        let places = (0..layout.order.len()).filter(|place| is_hashed(layout.order[*place]));
-        let places = places.collect();
-        Ok(KeyHasher { layout, places, hash })
-    }
-
-    /// Hashes one row of `values`, which has an array for each column, in ascending order.
-    ///
-    /// # Errors
-    /// Fails if a value does not have the type of its column.
-    pub fn of_row(&self, values: &[ArrayRef], row: usize) -> Result<KeyHash, EvaluateError> {
-        let codec = &self.layout.codec;
-        let mut encoded = Vec::new();
-        for (place, column) in self.places.iter().zip(values) {
-            let data_type = &codec.columns()[*place].data_type;
-            let value = cast(&column.slice(row, 1), data_type).map_err(failed)?;
-            encoded.extend(codec.encode_value(*place, &value).map_err(failed)?);
-        }
-        Ok((self.hash)(&encoded))
-    }
-
-    /// Returns the grouping key at a position of the encoding.
-    fn expression(&self, place: usize) -> &dyn Evaluate {
-        &*self.layout.definition.groups[self.layout.order[place]].expression
-    }
-
-    /// Hashes the keys of each event.
-    pub(super) fn of_events(&self, rows: &RecordBatch) -> Result<Vec<KeyHash>, EvaluateError> {
-        let mut values = Vec::new();
-        for place in &self.places {
-            values.push(self.expression(*place).evaluate(rows)?);
-        }
-        (0..rows.num_rows()).map(|row| self.of_row(&values, row)).collect()
-    }
-
-    /// Hashes the encoded key at the start of `key`.
-    pub(super) fn of_key(&self, mut key: &[u8]) -> Result<KeyHash, FoldError> {
-        let mut encoded = Vec::new();
-        for place in 0..self.layout.order.len() {
-            let value = self.layout.codec.part(place, &mut key)?;
-            if self.places.contains(&place) {
-                encoded.extend_from_slice(value);
-            }
-        }
-        Ok((self.hash)(&encoded))
-    }
-}
 
 /// The conversion of one partition's state.
 #[derive(Debug)]
@@ -131,10 +63,8 @@ impl Conversion {
             Edit::Delete { erased, .. } => {
                 if !erased.arguments.is_empty() {
                     erased_values = Some(Arc::new(ErasedValues::new(&definition, erased, hash)?));
-                } else if !erased.hashes.is_empty() {
-                    let hasher = KeyHasher::new(Arc::clone(&definition), erased, hash)?;
-                    erased_groups = Some(Arc::new(ErasedGroups::new(hasher, erased.clone())));
                 }
+                erased_groups = ErasedGroups::new(&definition, erased, hash)?.map(Arc::new);
                 (0..definition.aggregates.len()).map(Some).collect()
             }
             Edit::Measures(sources) => sources.iter().map(|it| it.map(usize::from)).collect(),
@@ -260,11 +190,10 @@ impl Conversion {
 
         // Keep the events away from everything that was inherited.
         let mut definition = Definition::clone(&self.layout.definition);
-        let has_erased_groups = self.erased.is_some();
-        if let Some(erased) = self.erased {
+        if let Some(erased) = &self.erased_values {
+            erased.restrict(&mut definition, self.erased.as_ref());
+        } else if let Some(erased) = self.erased.clone() {
             definition.filter = Some(erased);
-        } else if let Some(erased) = &self.erased_values {
-            erased.restrict(&mut definition);
         } else {
             for (column, source) in definition.aggregates.iter_mut().zip(&self.sources) {
                 if source.is_some() {
@@ -289,9 +218,10 @@ impl Conversion {
         // A session can outlast the view's retention, so its early events would be too late for the
         // present watermark. That begins again, and the sessions that are left select the events.
         let repeats_events = self.sources.contains(&None) || self.erased_values.is_some();
-        if repeats_events && !has_erased_groups && self.layout.session_gap().is_some() {
+        if repeats_events && self.layout.session_gap().is_some() {
             state.row.newest = None;
             state.sessions.are_fixed = true;
+            state.sessions.erased = self.erased;
         }
         Ok(Replay { state, former })
     }
@@ -325,65 +255,22 @@ impl Replay {
     }
 }
 
-/// The erased groups. As a filter, it passes those of their events that the view's filter passes.
-#[derive(Debug)]
-struct ErasedGroups {
-    hasher: KeyHasher,
-    keys: ErasedKeys,
-    /// Set if a grouping key has parts of the erased keys among its components: its position in
-    /// the encoding, and the search in it. `hasher` then covers only the other grouping keys.
-    search: Option<(usize, Search)>,
-}
-
-impl ErasedGroups {
-    fn new(mut hasher: KeyHasher, keys: ErasedKeys) -> ErasedGroups {
-        let search = hasher.places.iter().zip(0..=u16::MAX).find_map(|(place, rank)| {
-            let components = hasher.expression(*place).components(&hasher.layout.definition.input);
-            Some((*place, Search::of(components, (0, rank), &keys.hashes, hasher.hash)?))
-        });
-        if let Some((searched, _)) = &search {
-            hasher.places.retain(|place| place != searched);
-        }
-        ErasedGroups { hasher, keys, search }
-    }
-
-    /// Returns true if the encoded key at the start of `key` is that of an erased group.
-    fn has_key(&self, key: &[u8]) -> Result<bool, FoldError> {
-        let group = self.hasher.of_key(key)?;
-        let Some((place, search)) = &self.search else {
-            return Ok(self.keys.hashes.contains(&group));
-        };
-        let Layout { codec, order, .. } = &*self.hasher.layout;
-        let values = codec.decode([&key[..codec.prefix_len(key, order.len())?]].into_iter())?;
-        Ok(search.find(&values[*place], &[group], &self.keys.hashes)[0])
-    }
-
-    /// Returns for each event whether its group is erased.
-    fn has_events(&self, rows: &RecordBatch) -> Result<Vec<bool>, EvaluateError> {
-        let groups = self.hasher.of_events(rows)?;
-        if let Some((place, search)) = &self.search {
-            let values = self.hasher.expression(*place).evaluate(rows)?;
-            return Ok(search.find(&values, &groups, &self.keys.hashes));
-        }
-        Ok(groups.iter().map(|it| self.keys.hashes.contains(it)).collect())
-    }
-}
-
-impl Evaluate for ErasedGroups {
-    fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
-        let layout = &self.hasher.layout;
-        let is_erased = BooleanArray::from(self.has_events(rows)?);
-
-        let Some(filter) = &layout.definition.filter else { return Ok(Arc::new(is_erased)) };
-        let passes = filter.evaluate(rows)?;
-        let passes = passes.as_boolean_opt().ok_or_else(|| failed("a filter is not Boolean"))?;
-        Ok(Arc::new(and(&is_erased, passes).map_err(failed)?))
-    }
+/// Returns the `chosen` events that a filter of the view passes too.
+pub(super) fn passing(
+    chosen: Vec<bool>,
+    filter: Option<&Arc<dyn Evaluate>>,
+    rows: &RecordBatch,
+) -> Result<ArrayRef, EvaluateError> {
+    let chosen = BooleanArray::from(chosen);
+    let Some(filter) = filter else { return Ok(Arc::new(chosen)) };
+    let passes = filter.evaluate(rows)?;
+    let passes = passes.as_boolean_opt().ok_or_else(|| failed("a filter is not Boolean"))?;
+    Ok(Arc::new(and(&chosen, passes).map_err(failed)?))
 }
 
 /// The filter that passes no event.
 #[derive(Debug)]
-pub(super) struct Never;
+struct Never;
 
 impl Evaluate for Never {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {

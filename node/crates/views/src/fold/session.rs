@@ -10,9 +10,11 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use arrow::array::BooleanArray;
 
+use super::erased_groups::ErasedGroups;
 use super::error::FoldError;
 use super::evaluate::EvaluatedBatch;
 use super::resident::{Copied, SlotStatus};
@@ -52,6 +54,8 @@ pub(super) struct Sessions {
     known: BTreeMap<Vec<u8>, i64>,
     /// True if the sessions have had the events before, so that none may begin or grow.
     pub are_fixed: bool,
+    /// The groups that are exempt from `are_fixed`, because their sessions were erased.
+    pub erased: Option<Arc<ErasedGroups>>,
 }
 
 impl Sessions {
@@ -191,6 +195,11 @@ impl ViewState {
         for (row, &end) in ends.iter().enumerate() {
             let key = &bytes[std::mem::replace(&mut key_start, end)..end];
             let Some(time) = times[row] else { continue };
+            if let Some(erased) = &self.sessions.erased
+                && erased.has_key(key)?
+            {
+                continue;
+            }
             let (prefix, _) = self.layout.session_in(key)?;
             let offset = self.row.next.0 + batch.place(row) as u64;
             let arrival = Arrival { prefix, time, offset, cutoff: None };

@@ -2,31 +2,32 @@
 //!
 //! The events may be gone, so this goes by the definition and by the keys that the condition names:
 //!
-//! - If the fold groups by spellings of those columns, the groups with the keys' spellings go.
-//!   One grouping key may instead have some or all of them among its components.
-//! - Otherwise the groups stay, and the keys leave the aggregates that have them among their
-//!   values.
+//! - If the grouping keys have all those columns, as spellings or among their components, the
+//!   groups that show an erased key go.
+//! - In the groups that stay, the keys leave the aggregates that have them among their values.
 
+mod grouping;
+mod hashes;
 mod notices;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use alluvium_base::crypto::sha256;
-use alluvium_core::lineage::{ErasedKeys, KeyHash};
+use alluvium_core::lineage::ErasedKeys;
 use alluvium_sql::error::SqlError;
 use alluvium_views::aggregate::{Aggregate, AggregateMode};
 use alluvium_views::fold::{
-    AggregateColumn, Definition, Derivation, Embedding, Evaluate, KeyHasher, PartSource,
-    is_decided_by_one_row, is_measurement, spell, value_hashes,
+    AggregateColumn, Definition, Derivation, Embedding, Evaluate, PartSource,
+    is_decided_by_one_row, is_measurement, spell,
 };
 use arrow::array::{ArrayRef, AsArray};
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 
+use self::grouping::{Cover, Grouping};
 use self::notices::keyless_notice;
 pub(super) use self::notices::{groups_notice, spelling_notice};
-use super::erasure::{Condition, broken};
+use super::erasure::Condition;
 use super::named_keys::{KeyPart, NamedKeys};
 use super::unsearchable::{narrowed, parts_notice, skip};
 use crate::context::Context;
@@ -51,14 +52,15 @@ enum Failure {
     Broken(SqlError),
 }
 
-/// The arguments of aggregates whose state has something of the keys.
-#[derive(Default)]
-struct Arguments<'a> {
-    spelled: BTreeMap<(u16, u16), Spelled<'a>>,
-    embedded: BTreeMap<(u16, u16), Embedded<'a>>,
-    /// See [`Effect::kept`].
-    kept: BTreeSet<KeyPart>,
+/// An argument of an aggregate that loses values.
+struct Argument<'a> {
+    holding: Holding<'a>,
+    /// The grouping keys that have the parts of the key that it lacks.
+    scope: Cover<'a>,
 }
+
+/// The arguments that lose values, by the indexes of the aggregate and the argument.
+type Arguments<'a> = BTreeMap<(u16, u16), Argument<'a>>;
 
 /// One fold, and the statement that it must follow.
 pub(super) struct Planner<'a> {
@@ -70,6 +72,7 @@ pub(super) struct Planner<'a> {
 }
 
 /// What a grouping key or an argument has of the columns of the condition.
+#[derive(Clone)]
 enum Holding<'a> {
     Nothing,
     Key(Spelled<'a>),
@@ -80,6 +83,7 @@ enum Holding<'a> {
 }
 
 /// One part of the key, as an expression has it.
+#[derive(Clone)]
 struct Spelled<'a> {
     part: &'a KeyPart,
     values: &'a ArrayRef,
@@ -91,21 +95,43 @@ struct Spelled<'a> {
 }
 
 /// The parts of the key that a composed value has.
+#[derive(Clone)]
 struct Embedded<'a> {
     parts: Vec<&'a KeyPart>,
     embedding: Embedding,
 }
 
-/// The grouping keys that spell a part of the key, by their indexes.
-type SpelledGroups<'a> = BTreeMap<u16, Spelled<'a>>;
+impl<'a> Holding<'a> {
+    /// Returns the parts of the key that can be found in it.
+    fn parts(&self) -> &[&'a KeyPart] {
+        match self {
+            Holding::Key(key) => std::slice::from_ref(&key.part),
+            Holding::Embedded(own) => &own.parts,
+            Holding::Nothing | Holding::Unknown => &[],
+        }
+    }
 
-/// What the grouping keys have of the key.
-#[derive(Default)]
-struct Grouping<'a> {
-    spelled: SpelledGroups<'a>,
-    embedded: Vec<(u16, Embedded<'a>)>,
-    /// True if one may reveal the key, but cannot be searched.
-    has_unknown: bool,
+    /// Returns true if it shows those parts for every event of an erased key.
+    fn is_total(&self) -> bool {
+        match self {
+            Holding::Key(key) => key.is_total,
+            Holding::Embedded(own) => own.embedding.is_total(),
+            Holding::Nothing | Holding::Unknown => false,
+        }
+    }
+
+    /// Returns true if the events of other keys may have the value of an erased one.
+    fn may_be_shared(&self) -> bool {
+        match self {
+            Holding::Key(key) => key.may_be_shared(),
+            Holding::Embedded(own) => !own.embedding.is_exact(),
+            Holding::Nothing | Holding::Unknown => false,
+        }
+    }
+
+    fn is_composed(&self) -> bool {
+        matches!(self, Holding::Embedded(_))
+    }
 }
 
 impl Spelled<'_> {
@@ -167,60 +193,35 @@ impl<'a> Planner<'a> {
         }
 
         // Find the columns of the condition among the grouping keys.
-        let Grouping { spelled: mut groups, embedded, mut has_unknown } = self.grouping();
-        let is_missing = |part: &&KeyPart| groups.values().all(|key| key.part != *part);
-        let missing = Vec::from_iter(self.parts().filter(is_missing));
-        let loses_groups = !groups.is_empty() && missing.is_empty();
-        let is_total = groups.values().all(|key| key.is_total);
-
-        // One composed grouping key may have all parts that the others lack.
-        let is_alone = embedded.len() == 1 && !has_unknown;
-        let completing = embedded.iter().find(|(_, own)| {
-            let has_every_event = own.embedding.is_total()
-                && groups.values().all(|key| key.is_total || own.parts.contains(&key.part));
-            missing.iter().all(|part| own.parts.contains(part)) && (is_alone || has_every_event)
-        });
-        if let Some((index, own)) = completing.filter(|_| !loses_groups) {
-            return self.without_embedding_groups(*index, own, groups);
-        }
-        let composed = Vec::from_iter(embedded.iter().flat_map(|it| it.1.parts.iter().copied()));
-        has_unknown |= !composed.is_empty() && missing.iter().all(|part| composed.contains(part));
+        let grouping = Grouping::new(self);
+        let groups = grouping.cover(&[])?.unwrap_or_default();
+        let loses_groups = !groups.is_empty();
+        let mut kept = grouping.stranded_parts(&groups);
 
         // Unless all their events go with those groups, look among the values of the aggregates.
-        let counts = !(loses_groups && is_total);
-        let Arguments { spelled: arguments, embedded, mut kept } =
-            if counts { self.arguments(&missing, &composed)? } else { Arguments::default() };
-        if !loses_groups {
-            kept.extend(composed.into_iter().cloned());
-            if arguments.is_empty() && embedded.values().all(|own| self.is_whole(own)) {
-                kept.extend(std::mem::take(&mut groups).values().map(|key| key.part.clone()));
-            }
-        }
-        if counts && has_unknown {
+        let counts = !(loses_groups && groups.values().all(Holding::is_total));
+        let arguments =
+            if counts { self.arguments(&grouping, &mut kept)? } else { Arguments::new() };
+        if counts && grouping.has_unknown() {
             return Err(Failure::Unsearchable("its keys".into()));
         }
-        kept.extend(self.stranded_parts(&groups)?);
+        let scopes = Vec::from_iter(arguments.values().flat_map(|it| it.scope.values()));
+        if !loses_groups {
+            kept.extend(grouping.parts_outside(&scopes));
+        }
 
-        let scopes = self.group_hashes(&groups).map_err(Failure::Broken)?;
-        let mut erased = self.erased_values(&scopes, &arguments).map_err(Failure::Broken)?;
-        erased.columns.extend(groups.keys());
-        if loses_groups {
-            erased.hashes.extend(scopes.iter().flatten());
-        }
-        for (place, own) in &embedded {
-            erased.arguments.insert(*place);
-            erased.hashes.extend(self.embedded_hashes(own, &scopes, *place)?);
-        }
-        let mut effect = Effect { erased, counts, kept, ..Effect::default() };
+        let erased = self.erased_keys(&groups, &arguments)?;
+        let mut searched = scopes;
+        searched.extend(groups.values());
+        searched.extend(arguments.values().map(|it| &it.holding));
+        let is_shared = searched.iter().any(|it| it.may_be_shared())
+            || arguments.values().any(|it| it.holding.is_composed());
+        let rereads = is_shared || searched.iter().any(|it| it.is_composed());
+        let mut effect = Effect { erased, rereads, counts, notices: Vec::new(), kept };
+
         let name = self.name;
-        if loses_groups {
-            effect.notices.push(groups_notice(name));
-        }
-        let is_spelled = groups.values().chain(arguments.values()).any(Spelled::may_be_shared);
-        if is_spelled || !embedded.is_empty() {
-            effect.rereads = true;
-            effect.notices.push(spelling_notice(name));
-        }
+        effect.notices.extend(loses_groups.then(|| groups_notice(name)));
+        effect.notices.extend(is_shared.then(|| spelling_notice(name)));
         let aggregates = effect.erased.arguments.iter().map(|place| usize::from(place.0));
         for aggregate in BTreeSet::from_iter(aggregates) {
             let column = &self.fold.aggregates[aggregate];
@@ -241,94 +242,6 @@ impl<'a> Planner<'a> {
             });
         }
         Ok(effect)
-    }
-
-    fn grouping(&self) -> Grouping<'a> {
-        let mut found = Grouping::default();
-        for (group, index) in self.fold.groups.iter().zip(0..=u16::MAX) {
-            let is_window = self.fold.window.is_some_and(|it| it.group == usize::from(index));
-            match self.holding(&*group.expression, &group.data_type) {
-                Holding::Nothing => {}
-                Holding::Key(key) if !is_window => drop(found.spelled.insert(index, key)),
-                Holding::Embedded(own) => found.embedded.push((index, own)),
-                Holding::Key(_) | Holding::Unknown => found.has_unknown = true,
-            }
-        }
-
-        // A grouping key that always shows a part finds all groups in which another shows it.
-        let total =
-            Vec::from_iter(found.spelled.values().filter(|it| it.is_total).map(|it| it.part));
-        found.spelled.retain(|_, key| key.is_total || !total.contains(&key.part));
-        found
-    }
-
-    /// Returns the parts that stay in the groups that show a constant for another part.
-    fn stranded_parts(&self, groups: &SpelledGroups<'a>) -> Result<BTreeSet<KeyPart>, Failure> {
-        let mut stranded = BTreeSet::new();
-        for key in groups.values().filter(|key| !key.is_total) {
-            // One hash covers all grouping keys, so it misses a group with the part in only one.
-            if 1 < groups.values().filter(|other| other.part == key.part).count() {
-                return Err(Failure::Unsearchable("its keys".into()));
-            }
-            stranded.extend(self.parts().filter(|part| *part != key.part).cloned());
-        }
-        Ok(stranded)
-    }
-
-    /// Plans the loss of the groups whose key with this index contains parts of an erased key,
-    /// while `groups` have the others.
-    fn without_embedding_groups(
-        &self,
-        index: u16,
-        own: &Embedded<'a>,
-        mut groups: SpelledGroups<'a>,
-    ) -> Result<Effect, Failure> {
-        let mut kept = BTreeSet::new();
-        if !own.embedding.is_total() {
-            kept.extend(groups.values().map(|key| key.part.clone()));
-        }
-        groups.retain(|_, key| !own.parts.contains(&key.part));
-        kept.extend(self.stranded_parts(&groups)?);
-
-        // The group whose key is null stays, so its aggregates must not have the keys.
-        let counts = !own.embedding.is_total() || groups.values().any(|key| !key.is_total);
-        if counts {
-            self.arguments(&[], &[])?;
-        }
-
-        // The place of the composed key is its rank among the hashed columns.
-        let place = (0, groups.range(..index).count() as u16);
-        let scopes = self.group_hashes(&groups).map_err(Failure::Broken)?;
-        let hashes = BTreeSet::from_iter(self.embedded_hashes(own, &scopes, place)?);
-        let columns = groups.keys().copied().chain([index]).collect();
-        let erased = ErasedKeys { columns, hashes, ..ErasedKeys::default() };
-
-        let is_shared = !own.embedding.is_exact() || groups.values().any(Spelled::may_be_shared);
-        let mut notices = vec![groups_notice(self.name)];
-        notices.extend(is_shared.then(|| spelling_notice(self.name)));
-        notices.extend(parts_notice(self.name, &kept));
-        notices.extend(counts.then(|| keyless_notice(self.name)));
-        Ok(Effect { erased, rereads: true, counts, notices, kept })
-    }
-
-    /// Hashes each named key as a composed value has it. `scopes` stand for the parts it lacks.
-    fn embedded_hashes(
-        &self,
-        own: &Embedded<'a>,
-        scopes: &[Option<KeyHash>],
-        place: (u16, u16),
-    ) -> Result<Vec<KeyHash>, Failure> {
-        let keys = Vec::from_iter(self.keys.into_iter().flat_map(NamedKeys::values).cloned());
-        let hashes = if self.is_whole(own) {
-            own.embedding.hashes(&keys, place, sha256)
-        } else {
-            own.embedding.scoped_hashes(&keys, scopes, place, sha256)
-        };
-        hashes.ok_or_else(|| Failure::Unsearchable("a text of more than 512 bytes".into()))
-    }
-
-    fn is_whole(&self, own: &Embedded<'a>) -> bool {
-        own.parts.len() == self.parts().count()
     }
 
     /// Returns the parts that an expression reveals, if all are among its components.
@@ -392,20 +305,13 @@ impl<'a> Planner<'a> {
             && self.keys.is_none_or(|keys| keys.keys().any(|part| part.column() == column))
     }
 
-    /// Returns the arguments whose values the state has, given the columns of the condition that
-    /// are `missing` from the spelled grouping keys, and those that `composed` ones have.
+    /// Returns the arguments that lose values. Adds the parts that stay in aggregates to `kept`.
     fn arguments(
         &self,
-        missing: &[&'a KeyPart],
-        composed: &[&'a KeyPart],
+        grouping: &Grouping<'a>,
+        kept: &mut BTreeSet<KeyPart>,
     ) -> Result<Arguments<'a>, Failure> {
-        let completes = |parts: &[&'a KeyPart]| {
-            !missing.is_empty() && missing.iter().all(|it| parts.contains(it))
-        };
-        let lacks_others = |parts: &[&'a KeyPart]| {
-            missing.iter().any(|it| !parts.contains(it) && !composed.contains(it))
-        };
-        let mut found = Arguments::default();
+        let mut found = Arguments::new();
         let aggregates = self.fold.aggregates.iter().zip(0..=u16::MAX);
         for (column, aggregate) in aggregates.filter(|(column, _)| keeps_arguments(column)) {
             let call = &column.call;
@@ -417,64 +323,34 @@ impl<'a> Planner<'a> {
                 if call.sums_features() && !(call.sums_by_label() && argument == 0) {
                     continue;
                 }
-                match self.holding(&**expression, data_type) {
-                    Holding::Nothing => {}
-                    Holding::Key(key) if lists_values && completes(&[key.part]) => {
-                        found.spelled.insert((aggregate, argument), key);
-                    }
-                    Holding::Key(key) if lacks_others(&[key.part]) => {
-                        found.kept.insert(key.part.clone());
-                    }
-                    Holding::Embedded(own) if lists_values && completes(&own.parts) => {
-                        found.embedded.insert((aggregate, argument), own);
-                    }
-                    Holding::Embedded(own) if lacks_others(&own.parts) => {
-                        found.kept.extend(own.parts.into_iter().cloned());
-                    }
-                    _ if shows_key(column) => return Err(Failure::Unsearchable("its keys".into())),
-                    _ => {
-                        return Err(Failure::Unsearchable(format!("the state of {}", column.name)));
-                    }
+                let holding = match self.holding(&**expression, data_type) {
+                    Holding::Nothing => continue,
+                    Holding::Unknown => return Err(unsearchable_state(column)),
+                    holding => holding,
+                };
+                let scope = grouping.cover(holding.parts())?;
+                let is_always_found =
+                    scope.as_ref().is_some_and(|it| it.values().all(Holding::is_total));
+                if !is_always_found {
+                    kept.extend(holding.parts().iter().copied().cloned());
                 }
+                let Some(scope) = scope else { continue };
+                if !lists_values {
+                    return Err(unsearchable_state(column));
+                }
+                kept.extend(grouping.stranded_parts(&scope));
+                found.insert((aggregate, argument), Argument { holding, scope });
             }
         }
         Ok(found)
     }
+}
 
-    /// Hashes each named key as the grouping keys spell it, unless one of them cannot.
-    fn group_hashes(&self, groups: &SpelledGroups<'a>) -> Result<Vec<Option<KeyHash>>, SqlError> {
-        let hashed =
-            ErasedKeys { columns: groups.keys().copied().collect(), ..ErasedKeys::default() };
-        let hasher = KeyHasher::new(Arc::clone(self.fold), &hashed, sha256).map_err(broken)?;
-        let count = self.keys.and_then(NamedKeys::first_key_value).map_or(0, |it| it.1.len());
-        let each = (0..count).map(|row| {
-            let values: Option<Vec<_>> = groups.values().map(|key| key.value(row)).collect();
-            values.map(|values| hasher.of_row(&values, 0)).transpose().map_err(broken)
-        });
-        each.collect()
+fn unsearchable_state(column: &AggregateColumn) -> Failure {
+    if shows_key(column) {
+        return Failure::Unsearchable("its keys".into());
     }
-
-    /// Hashes each named key as the arguments spell it, given its [`Planner::group_hashes`].
-    fn erased_values(
-        &self,
-        groups: &[Option<KeyHash>],
-        arguments: &BTreeMap<(u16, u16), Spelled<'_>>,
-    ) -> Result<ErasedKeys, SqlError> {
-        let mut erased =
-            ErasedKeys { arguments: arguments.keys().copied().collect(), ..ErasedKeys::default() };
-        for (row, group) in groups.iter().enumerate() {
-            let Some(group) = *group else { continue };
-            for (place, key) in arguments {
-                let Some(value) = key.value(row) else { continue };
-                let call = &self.fold.aggregates[usize::from(place.0)].call;
-                let value = cast(&value, &call.arguments[usize::from(place.1)])?;
-                erased
-                    .hashes
-                    .extend(value_hashes(&[group], *place, &value, sha256).map_err(broken)?);
-            }
-        }
-        Ok(erased)
-    }
+    Failure::Unsearchable(format!("the state of {}", column.name))
 }
 
 /// Returns true for the aggregate that the dialect adds to show a `JSONB` grouping key.
