@@ -160,6 +160,11 @@ class Erasure(FoldCase):
         done = subprocess.run(command, cwd=node.folder, capture_output=True, text=True, check=True)
         self.assertNotIn("lacks state", done.stderr)
 
+    def test_a_notice_names_an_aggregate_in_sql(self) -> None:
+        query = "SELECT item, max(coalesce(customer, 'anon')) AS m FROM orders GROUP BY item"
+        [node] = self.start(1, greatest=query)
+        self.assertIn("values in max(coalesce(orders.customer,'anon'))", node.noticed(ERASE)[1])
+
     def test_a_parked_heir_does_not_hold_up_the_next_delete(self) -> None:
         # A parked view writes no checkpoint, so whether it goes on counting Ann is left open.
         query = f"SELECT sum(9 / item)::BIGINT AS q FROM orders WHERE customer <> '{ANN}'"

@@ -228,3 +228,20 @@ async fn only_a_condition_that_requires_recent_rows_bounds_the_groups() {
         world.csv("DROP MATERIALIZED VIEW v").await;
     }
 }
+
+#[tokio::test]
+async fn the_warning_about_unbounded_groups_shows_their_keys_as_written() {
+    let world = World::new();
+    world.script("CREATE STREAM events (doc JSON)").await;
+    for key in ["doc ->> 'c'", "lower(doc ->> 'c')", "coalesce(doc ->> 'c','anon')"] {
+        let create = format!(
+            "CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS
+             SELECT {key} AS c, count(*) AS n FROM events GROUP BY 1"
+        );
+        let notices = world.run(&create).await.unwrap().notices.concat();
+        assert!(notices.contains(&format!("[{key}]")), "{notices}");
+        let explained = world.csv("EXPLAIN VIEW v").await;
+        assert!(!explained.contains("__datafusion"), "{explained}");
+        world.csv("DROP MATERIALIZED VIEW v").await;
+    }
+}

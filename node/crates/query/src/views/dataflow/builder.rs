@@ -8,7 +8,7 @@ use alluvium_dataflow::plan::{Layers, Note, Scan};
 use alluvium_dialect::numbers::as_written;
 use alluvium_dialect::original::scalar_subquery::has_subquery;
 use alluvium_sql::error::SqlError;
-use alluvium_sql::tree::PlanTree;
+use alluvium_sql::tree::{PlanTree, Tree};
 use alluvium_views::dataflow::{Node, NodeId, Operator, SortKey, nullable};
 use alluvium_views::fold::Evaluate;
 use arrow::datatypes::{Field, FieldRef, SchemaRef};
@@ -16,7 +16,7 @@ use arrow::error::ArrowError;
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::execution::SessionState;
-use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, lit};
+use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan, ident, lit};
 
 use super::bounds::Bounds;
 use super::canonical::Canonical;
@@ -29,8 +29,8 @@ use crate::views::fold::maintained_part::{Physical, text};
 /// The maximum number of operators in a dataflow.
 const NODES_MAX: usize = 4_096;
 
-/// The start of the names that the optimizer gives to repeated expressions.
-const SHARED_PREFIX: &str = "__common_expr_";
+/// The starts of the names that the optimizer gives to repeated expressions and to fields of JSON.
+const SHARED_PREFIXES: [&str; 2] = ["__common_expr_", "__datafusion_extracted_"];
 /// The longest such expression that a note shows. Nested ones can grow exponentially.
 const SHARED_BYTES_MAX: usize = 200;
 
@@ -167,7 +167,7 @@ impl<'a> Builder<'a> {
     ) -> Result<Edge, SqlError> {
         for expr in exprs {
             if let Expr::Alias(alias) = expr
-                && alias.name.starts_with(SHARED_PREFIX)
+                && SHARED_PREFIXES.iter().any(|prefix| alias.name.starts_with(*prefix))
             {
                 let written = self.spelled_out(text(expr));
                 let shown = if written.len() <= SHARED_BYTES_MAX { &written } else { "…" };
@@ -247,9 +247,15 @@ pub(super) fn field_of(expr: &Expr, columns: &DFSchema) -> Result<FieldRef, SqlE
     Ok(Arc::new(Field::new("value", expr.get_type(columns)?, true)))
 }
 
-/// Describes a node, with its arithmetic as it was written.
+/// Describes a node, with its expressions as they were written.
 pub(super) fn operator_text(plan: &LogicalPlan) -> String {
-    let written = plan.clone().rewrite_expressions(|expr| Ok(Transformed::yes(as_written(expr))));
+    let written = plan.clone().rewrite_expressions(|expr| {
+        // An expression that the optimizer has rewritten has its former text as an alias.
+        as_written(expr).transform_down(|part| match part {
+            Expr::Alias(alias) => Ok(Transformed::yes(ident(alias.name))),
+            other => Ok(Transformed::no(other)),
+        })
+    });
     written.as_ref().map_or(plan, |written| &written.data).display().to_string()
 }
 

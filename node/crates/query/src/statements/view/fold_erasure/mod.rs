@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use alluvium_core::lineage::ErasedKeys;
 use alluvium_sql::error::SqlError;
+use alluvium_sql::error::type_names::in_sql;
 use alluvium_views::aggregate::{Aggregate, AggregateMode};
 use alluvium_views::fold::{
     AggregateColumn, Definition, Derivation, Embedding, Evaluate, PartSource,
@@ -226,7 +227,8 @@ impl<'a> Planner<'a> {
         for aggregate in BTreeSet::from_iter(aggregates) {
             let column = &self.fold.aggregates[aggregate];
             effect.rereads |= !column.call.keeps_values();
-            let place = if shows_key(column) { "its keys" } else { column.name.as_str() };
+            let place =
+                if shows_key(column) { "its keys".to_owned() } else { in_sql(&column.name) };
             let mut notice = format!("view \"{name}\" loses the erased values in {place}");
             if is_decided_by_one_row(&column.call) {
                 notice += "; the best retained event, if there is one, takes the place of each";
@@ -350,7 +352,7 @@ fn unsearchable_state(column: &AggregateColumn) -> Failure {
     if shows_key(column) {
         return Failure::Unsearchable("its keys".into());
     }
-    Failure::Unsearchable(format!("the state of {}", column.name))
+    Failure::Unsearchable(format!("the state of {}", in_sql(&column.name)))
 }
 
 /// Returns true for the aggregate that the dialect adds to show a `JSONB` grouping key.
