@@ -46,6 +46,11 @@ def metric(node, name):
     return float(node.metrics().split(f"\nalluvium_{name} ")[1].split()[0])
 
 
+def backlog_bytes(node):
+    """Returns the size of the events that have yet to be sealed or uploaded."""
+    return metric(node, "tail_bytes") + metric(node, "tier_waiting_bytes")
+
+
 def files_with(folder, text):
     found = []
     for path in folder.rglob("*"):
@@ -88,7 +93,8 @@ class Tiering(Case):
         """Waits until a node's replicas have this many events, all of them only in the store."""
         query = """SELECT sum(events), count(*) - count(tiered_file) FROM system.segments
             WHERE stream = 'logs'"""
-        until(lambda: self.assertEqual(node.sql(query), [(count, 0)]))
+        with logs_on_error([node]):
+            until(lambda: self.assertEqual(node.sql(query), [(count, 0)]))
 
     def test_several_times_the_disk_is_served_by_three_empty_nodes(self):
         s3, disk, step = self.enterContext(S3()), 96 << 20, 25_000
@@ -102,7 +108,7 @@ class Tiering(Case):
         while old[0].sql(stored)[0][0] < disks * disk:
             with logs_on_error(old):
                 insert(old[0], count, count + step)
-                until(lambda: all(metric(node, "tier_waiting_bytes") < disk / 10 for node in old))
+                until(lambda: all(backlog_bytes(node) < disk / 10 for node in old))
             count += step
         # A new replica copies any of the old ones, and reads back whatever that has not evicted.
         for node in old:
@@ -118,6 +124,18 @@ class Tiering(Case):
         self.assertEqual(new[1].sql(f"{TOTALS} ORDER BY 1"), totals(count))
         self.assertLess(metric(new[1], "tier_read_bytes"), 2 * disk)
         self.assertEqual(new[2].sql("SELECT sum(length(line)) / count(*) FROM logs"), [(132,)])
+
+    def test_a_node_that_seals_late_keeps_the_space_to_seal(self):
+        flags = [f"--tier-url=file://{self.directory()}", "--memory-bytes=1GB"]
+        first = self.enterContext(Node(*flags, *SEALING))
+        self.enterContext(Node(*flags, *SEALING, seed=first))
+        late = Node(*flags, "--segment-age=15s", "--segment-bytes=128MB", seed=first)
+        self.limit_disk(late, 96 << 20)
+        until(lambda: first.sql("SELECT count(*) FROM system.nodes") == [(3,)])
+        first.sql(STREAM.replace("partitions = 2", "partitions = 1"))
+        for start in range(0, 500_000, 25_000):
+            insert(first, start, start + 25_000)
+        self.evicted(late, 500_000)
 
     def decommission(self, node, through):
         [(number,)] = through.sql(f"SELECT node FROM system.nodes WHERE peer = '{node.peer}'")

@@ -3,7 +3,7 @@
 //! A reserve is kept for the work that must continue while writes are rejected: sealing, which
 //! frees space by truncating the log, and the databases' own files. The *pending* bytes that the
 //! databases will write without a space check are kept free in addition, because one failed
-//! database write stops all writes.
+//! database write stops all writes. All work but sealing also leaves the space to seal the tails.
 //!
 //! A partition's owner (its leader) rejects events as soon as the reserve is touched. A follower
 //! accepts them until half of it is used, because the entries that free space come after them in

@@ -105,9 +105,15 @@ impl Shared {
             + self.metrics.queued_bytes.get()
     }
 
+    /// Estimates the bytes that the events accepted so far still need, with their segments. The log
+    /// is truncated only after a seal, so a disk without that space would never free any.
+    pub(crate) fn promised_bytes(&self) -> u64 {
+        self.pending_bytes() + self.metrics.tail_bytes.get() + self.metrics.queued_bytes.get()
+    }
+
     /// True if there is space for `bytes` of deferrable writes, such as a merge or a snapshot.
     pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
-        self.disk_space.is_enough_for(bytes, self.pending_bytes())
+        self.disk_space.is_enough_for(bytes, self.promised_bytes())
     }
 
     /// True if there is space for a seal to write `bytes`.

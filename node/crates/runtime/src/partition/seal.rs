@@ -30,6 +30,9 @@ pub struct SealLimits {
 /// exceeds an equal share of the memory, which some tail always does.
 const PRESSURE_TAIL_BYTES_MIN: u64 = 1 << 20;
 
+/// On a full disk, no smaller tail is sealed early, because a follower may still get events.
+const FULL_DISK_TAIL_BYTES_MIN: u64 = 64 << 10;
+
 /// A partition can hibernate with a tail of this size, until this long before that is old enough to
 /// be sealed. The margin is two slow ticks.
 const HIBERNATING_TAIL_BYTES_MAX: u64 = 16 << 10;
@@ -117,8 +120,8 @@ fn back_off(wait: Duration) -> State {
 }
 
 impl PartitionActor {
-    /// Seals the tail on request, or if its size, its age, memory pressure or the log size requires
-    /// it.
+    /// Seals the tail on request, or if its size, its age, memory pressure, a full disk or the log
+    /// size requires it.
     pub(super) fn seal_if_due(&mut self, ctx: &mut Context<Self>) {
         let now = self.peers.cluster().clock().physical();
         match self.sealing.state {
@@ -184,6 +187,13 @@ impl PartitionActor {
         limit < staged
     }
 
+    /// True if the disk is full, and a tail of this size is worth the space that is kept for it.
+    fn seal_frees_disk(&self, bytes: u64) -> bool {
+        let mean = self.sealing.store.tail_bytes.get() / self.sealing.store.tails.get().max(1);
+        mean.clamp(FULL_DISK_TAIL_BYTES_MIN, PRESSURE_TAIL_BYTES_MIN) <= bytes
+            && !self.place.has_room()
+    }
+
     fn seal_is_due(&self, now: Time) -> bool {
         let view = self.log.view();
         let limits = &self.sealing.limits;
@@ -191,7 +201,7 @@ impl PartitionActor {
         let has_old_steps = || {
             self.writer.unsealed_since.is_some_and(|since| limits.policy.age_max <= since.elapsed())
         };
-        if view.has_ended_load {
+        if view.has_ended_load || self.seal_frees_disk(view.tail_bytes + view.load_bytes) {
             return true;
         }
         if view.load_bytes != 0 {

@@ -55,16 +55,22 @@ pub async fn fetch(
     let (files, bytes) = (offer.segments.len(), offer.file_bytes());
     tracing::info!(%group, from = %fetch.from, files, bytes, "fetching a checkpoint");
     let disk = store.clone();
-    let mut staging = blocking(move || disk.stage(group, offer)).await??;
-    for (segment, there) in staging.missing() {
-        staging = fetch_segment(&peers, fetch.from, id, staging, segment, there).await?;
-    }
+    let transfer = async {
+        let mut staging = blocking(move || disk.stage(group, offer)).await??;
+        for (segment, there) in staging.missing() {
+            staging = fetch_segment(&peers, fetch.from, id, staging, segment, there).await?;
+        }
+        Ok::<_, FetchError>(staging)
+    };
+    let transferred = transfer.await;
     if files != 0 {
         // The snapshot keeps replaced segments on the other node's disk, with any values that have
-        // been erased since. If this call fails, it expires after a minute.
+        // been erased since, so a failed transfer releases it too. If this call fails, it expires
+        // after a minute.
         let from = fetch.from;
         tokio::spawn(async move { peers.keep_snapshots(from, vec![id], Keep::LetGo).await });
     }
+    let staging = transferred?;
     let staged = blocking(move || staging.finish()).await??;
     let (disk, ready, whole) = (store.clone(), staged.clone(), checkpoint.clone());
     // Otherwise the log writer would do this work and stall all groups.

@@ -37,6 +37,9 @@ use crate::shared::Shared;
 use crate::tail::Tail;
 use crate::{checkpoints, files, keys};
 
+/// A seal starts if its file fits at this ratio. The writer checks the space as the file grows.
+const COMPRESSION_RATIO: u64 = 4;
+
 /// Receives the index through which the log was truncated. On error nothing has changed, and the
 /// caller may retry later.
 pub type SealDone = Box<dyn FnOnce(Result<Index, StoreError>) + Send>;
@@ -249,9 +252,9 @@ fn write_events(
     if covered != end.since(first) {
         return Err(log.rows_error(format!("{covered} offsets in {first}..{end}")));
     }
-    let tail_bytes = tail.iter().map(|batch| batch.bytes).sum();
+    let tail_bytes: u64 = tail.iter().map(|batch| batch.bytes).sum();
     let tail_rows = tail.iter().map(|batch| batch.rows.num_rows() as u64).sum();
-    if !shared.has_space_to_seal(tail_bytes) {
+    if !shared.has_space_to_seal(tail_bytes / COMPRESSION_RATIO) {
         return Err(StoreError::NoSpace);
     }
     let before = shared.options.clock.elapsed();

@@ -306,36 +306,38 @@ impl Store {
         self.shared.databases.log_bytes()
     }
 
-    /// Rewrites the log without its truncated entries, unless the disk lacks the space for the
-    /// others. Blocks.
+    /// Rewrites the log without its truncated entries. Returns false if the disk lacks the space
+    /// for the others. Blocks.
     ///
     /// # Errors
     /// Fails if the database cannot be written.
-    pub fn reclaim_log(&self) -> Result<(), StoreError> {
-        if !self.has_space_to_rewrite_log() {
-            return Ok(());
+    pub fn reclaim_log(&self) -> Result<bool, StoreError> {
+        // This frees space, so it goes on while appends are rejected.
+        if !self.has_space_to_follow() {
+            return Ok(false);
         }
-        self.shared.databases.erase_truncated()
+        self.shared.databases.erase_truncated().map(|()| true)
     }
 
     /// True if the disk has room for a second copy of the entries that the log still needs.
     #[must_use]
     pub fn has_space_to_rewrite_log(&self) -> bool {
-        self.shared.has_space_for(self.shared.metrics.tail_bytes.get())
+        // The copy is temporary, so it can use the space that is kept for sealing those entries.
+        self.shared.has_space_for(0)
     }
 
     /// True if appends may be accepted, which requires the reserve to be free. Cheap enough to call
     /// before each append.
     #[must_use]
     pub fn has_space(&self) -> bool {
-        self.shared.disk_space.is_enough(self.shared.pending_bytes())
+        self.shared.disk_space.is_enough(self.shared.promised_bytes())
     }
 
     /// True if this node may accept events as a follower, which remains so for a while after it
     /// starts to reject appends as an owner. Cheap enough to call for each message with entries.
     #[must_use]
     pub fn has_space_to_follow(&self) -> bool {
-        self.shared.disk_space.is_enough_to_follow(self.shared.pending_bytes())
+        self.shared.disk_space.is_enough_to_follow(self.shared.promised_bytes())
     }
 
     /// Returns the total size of the databases and segments.
