@@ -66,8 +66,7 @@ pub type Mutant = fn(&Operator, &mut Changes);
 pub type SweepMutant = fn(Time) -> Time;
 
 /// The message of [`StepError::TooManyCopies`].
-pub(super) const TOO_MANY_COPIES: &str =
-    "a join gives 2^63 rows or more; add a condition to the join";
+const TOO_MANY_COPIES: &str = "a join gives 2^63 rows or more; add a condition to the join";
 
 /// Adds numbers of copies, which joins may have multiplied.
 pub(super) fn add_copies(one: i64, other: i64) -> Result<i64, StepError> {

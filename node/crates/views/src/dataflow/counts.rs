@@ -11,6 +11,7 @@
 
 use std::ops::ControlFlow::{Break, Continue};
 
+use super::context::StepError;
 use super::state::{Copies, Space, StorageError};
 use crate::fold::group_hash;
 
@@ -60,7 +61,7 @@ fn key_after(level: u8, row: &[u8]) -> Vec<u8> {
 }
 
 /// Adds weights to distinct rows, which must be in order.
-pub(super) fn apply(space: &mut Space<'_>, rows: &[(&[u8], i64)]) -> Result<(), StorageError> {
+pub(super) fn apply(space: &mut Space<'_>, rows: &[(&[u8], i64)]) -> Result<(), StepError> {
     // Update the rows in level 0. Their old counts tell which are new and which are gone.
     let entries = rows.iter().map(|&(row, weight)| (key(0, row), Copies::of(weight)));
     let before = space.add(entries.collect())?;

@@ -11,6 +11,7 @@ use std::ops::ControlFlow;
 
 use alluvium_core::time::Time;
 
+use super::context::StepError;
 use super::graph::NodeId;
 use super::progress::Usage;
 use super::state::{Copies, ENTRY_OVERHEAD, Space, StorageError, Stored, Writes};
@@ -64,7 +65,7 @@ impl<'a> Schedule<'a> {
     }
 
     /// Adds the weights to the stored counts.
-    pub fn store(&mut self) -> Result<(), StorageError> {
+    pub fn store(&mut self) -> Result<(), StepError> {
         let added = std::mem::take(&mut self.added).into_iter().filter(|(_, weight)| *weight != 0);
         self.space.add(added.map(|(key, weight)| (key, Copies::of(weight))).collect())?;
         Ok(())

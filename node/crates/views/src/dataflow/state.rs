@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::ControlFlow;
 
-use super::context::TOO_MANY_COPIES;
+use super::context::StepError;
 use super::progress::Usage;
 
 /// The memory that an entry takes beyond its key and value.
@@ -221,14 +221,14 @@ impl<'a> Space<'a> {
     }
 
     /// Adds to the counts of distinct keys and replaces their notes. Returns the former counts.
-    pub fn add(&mut self, changes: Vec<(Vec<u8>, Copies)>) -> Result<Vec<i64>, StorageError> {
+    pub fn add(&mut self, changes: Vec<(Vec<u8>, Copies)>) -> Result<Vec<i64>, StepError> {
         let known = self.get(&changes.iter().map(|(key, _)| key.as_slice()).collect::<Vec<_>>())?;
         let count = |value: &Option<Vec<u8>>| {
             value.as_deref().map_or(0, |bytes| Copies::decode(bytes).count)
         };
         let counts: Vec<i64> = known.iter().map(count).collect();
         if changes.iter().zip(&counts).any(|((_, it), old)| old.checked_add(it.count).is_none()) {
-            return Err(StorageError(TOO_MANY_COPIES.into()));
+            return Err(StepError::TooManyCopies);
         }
         self.update(changes.into_iter().zip(&counts).map(|((key, change), &old_count)| {
             let copies = Copies { count: old_count + change.count, ..change };

@@ -450,7 +450,7 @@ fn count_reasons(
     stored: &dyn Stored,
     changes: BTreeMap<String, i64>,
     total: i64,
-) -> Result<Space<'_>, StorageError> {
+) -> Result<Space<'_>, StepError> {
     let mut reasons = Space::new(stored, OUTPUT_NODE, QUARANTINE_PART);
     if total != 0 || changes.is_empty() {
         let changes = changes.into_iter().map(|(why, count)| (why.into(), Copies::of(count)));

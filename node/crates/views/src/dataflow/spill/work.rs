@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use alluvium_core::codec::{Malformed, Reader, Writer};
 
 use super::bookmark::Bookmark;
+use crate::dataflow::context::StepError;
 use crate::dataflow::deferred::{Deferred, malformed_position};
 use crate::dataflow::state::{Copies, ENTRY_OVERHEAD, Space, StorageError, Visit, separator};
 use crate::dataflow::window::{Change, by_partition};
@@ -67,9 +68,10 @@ impl<'a, 'b> Work<'a, 'b> {
     }
 
     /// Adds sorted changes to those that wait.
-    pub fn add(&mut self, changes: &[Change<'_>]) -> Result<(), StorageError> {
+    pub fn add(&mut self, changes: &[Change<'_>]) -> Result<(), StepError> {
         self.space.add(changes.iter().map(|it| (key(CHANGES, it.row), it.copies)).collect())?;
-        by_partition(changes).try_for_each(|run| self.revise(run[0].partition, &Revision::None))
+        by_partition(changes).try_for_each(|run| self.revise(run[0].partition, &Revision::None))?;
+        Ok(())
     }
 
     /// Lists a partition for evaluation.
@@ -114,7 +116,7 @@ impl<'a, 'b> Work<'a, 'b> {
         first: &[u8],
         rows: &mut Space<'_>,
         bytes_left: &mut usize,
-    ) -> Result<Option<Vec<u8>>, StorageError> {
+    ) -> Result<Option<Vec<u8>>, StepError> {
         let mut changes = Vec::new();
         let mut take = |key: &[u8], value: &[u8]| {
             changes.push((key[1..].to_vec(), Copies::decode(value)));
