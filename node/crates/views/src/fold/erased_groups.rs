@@ -1,11 +1,12 @@
 //! Finds erased keys in the grouping keys of a fold, during a [conversion](super::inherit).
 //!
-//! Each [`ErasureTarget`] is found through some of the grouping keys in [`ErasedKeys::columns`].
-//! Those that spell a part of the key are hashed together. That hash is the scope of a
+//! Each [`ErasureTarget`] is found through a *cover*: some of the grouping keys in
+//! [`ErasedKeys::columns`]. It has several if a part can be in any of several grouping keys. Those
+//! of a cover that spell a part of the key are hashed together. That hash is the scope of a
 //! [chain](super::embedding) through the first composed key, whose end is the scope of the next.
 //!
-//! *Markers* among the hashes say which columns a target skips, and whether groups go although
-//! aggregates lose values too.
+//! *Markers* among the hashes say which further covers there are, which columns each skips, and
+//! whether groups go although aggregates lose values too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,25 +30,48 @@ pub enum ErasureTarget {
     Argument((u16, u16)),
 }
 
-impl ErasureTarget {
-    /// Returns the markers of a target that is found through the `used` columns of `erased`.
+/// One of the covers of a target.
+#[derive(Clone, Copy, Debug)]
+pub struct CoverId {
+    /// What it finds.
+    pub target: ErasureTarget,
+    /// Its number among the covers of that target, from 0.
+    pub number: u16,
+}
+
+impl CoverId {
+    /// Returns the markers of a cover that has the `used` columns of `erased`.
     #[must_use]
     pub fn markers(self, erased: &ErasedKeys, used: &BTreeSet<u16>, hash: HashKey) -> Vec<KeyHash> {
         let skipped = erased.columns.difference(used);
-        let mut markers = Vec::from_iter(skipped.map(|column| self.skip_marker(*column, hash)));
-        if matches!(self, ErasureTarget::Groups) && !erased.arguments.is_empty() {
+        let mut markers = Vec::from_iter(skipped.map(|column| self.marker(Some(*column), hash)));
+        if self.number != 0 {
+            markers.push(self.marker(None, hash));
+        }
+        if matches!(self.target, ErasureTarget::Groups) && !erased.arguments.is_empty() {
             markers.push(groups_marker(hash));
         }
         markers
     }
 
-    fn skip_marker(self, column: u16, hash: HashKey) -> KeyHash {
-        let mut bytes = b"skipped column".to_vec();
-        bytes.extend(column.to_le_bytes());
-        if let ErasureTarget::Argument((aggregate, argument)) = self {
-            bytes.extend(aggregate.to_le_bytes());
-            bytes.extend(argument.to_le_bytes());
+    /// Returns the first scope of a chain, given the hash of the spelled parts. It differs for
+    /// each cover, because those can have the parts in another order.
+    #[must_use]
+    pub fn scope(self, spelled: KeyHash, hash: HashKey) -> KeyHash {
+        match self.number {
+            0 => spelled,
+            number => hash(&[&spelled[..], &number.to_le_bytes()].concat()),
         }
+    }
+
+    /// Returns the marker that says that the cover skips a column, or else that it exists.
+    fn marker(self, skipped: Option<u16>, hash: HashKey) -> KeyHash {
+        let mut numbers = vec![self.number, skipped.unwrap_or(u16::MAX)];
+        if let ErasureTarget::Argument((aggregate, argument)) = self.target {
+            numbers.extend([aggregate, argument]);
+        }
+        let mut bytes = b"cover".to_vec();
+        bytes.extend(numbers.into_iter().flat_map(u16::to_le_bytes));
         hash(&bytes)
     }
 }
@@ -134,11 +158,7 @@ impl KeyHasher {
 
 /// The search in the grouping keys through which one target is found.
 #[derive(Debug)]
-pub(super) struct GroupSearch {
-    spelled: KeyHasher,
-    /// The composed keys, each with its position in the encoding.
-    composed: Vec<(usize, Search)>,
-}
+pub(super) struct GroupSearch(Vec<CoverSearch>);
 
 impl GroupSearch {
     pub fn new(
@@ -147,19 +167,11 @@ impl GroupSearch {
         target: ErasureTarget,
         hash: HashKey,
     ) -> Result<GroupSearch, DefinitionError> {
-        let mut spelled = KeyHasher::new(Arc::clone(definition), keys, hash)?;
-        let mut composed = Vec::new();
-        for (place, column) in std::mem::take(&mut spelled.places).into_iter().zip(&keys.columns) {
-            if keys.hashes.contains(&target.skip_marker(*column, hash)) {
-                continue;
-            }
-            let components = spelled.expression(place).components(&definition.input);
-            match Search::of(components, grouping_place(keys, *column), &keys.hashes, hash) {
-                Some(search) => composed.push((place, search)),
-                None => spelled.places.push(place),
-            }
-        }
-        Ok(GroupSearch { spelled, composed })
+        let ids = (0..=u16::MAX).map(|number| CoverId { target, number });
+        let ids =
+            ids.take_while(|id| id.number == 0 || keys.hashes.contains(&id.marker(None, hash)));
+        let covers = ids.map(|id| CoverSearch::new(definition, keys, id, hash));
+        Ok(GroupSearch(covers.collect::<Result<_, _>>()?))
     }
 
     /// Returns the ends of the chains through the encoded key at the start of `key`.
@@ -168,7 +180,70 @@ impl GroupSearch {
         key: &[u8],
         hashes: &BTreeSet<KeyHash>,
     ) -> Result<BTreeSet<KeyHash>, FoldError> {
-        let mut ends = BTreeSet::from([self.spelled.of_key(key)?]);
+        let mut ends = BTreeSet::new();
+        for cover in &self.0 {
+            ends.extend(cover.of_key(key, hashes)?);
+        }
+        Ok(ends)
+    }
+
+    /// Returns the ends of the chains through the keys of each event.
+    pub fn of_events(
+        &self,
+        rows: &RecordBatch,
+        hashes: &BTreeSet<KeyHash>,
+    ) -> Result<Vec<BTreeSet<KeyHash>>, EvaluateError> {
+        let mut each = vec![BTreeSet::new(); rows.num_rows()];
+        for cover in &self.0 {
+            for (ends, own) in each.iter_mut().zip(cover.of_events(rows, hashes)?) {
+                ends.extend(own);
+            }
+        }
+        Ok(each)
+    }
+}
+
+/// The part of a [`GroupSearch`] for one cover.
+#[derive(Debug)]
+struct CoverSearch {
+    id: CoverId,
+    spelled: KeyHasher,
+    /// The composed keys, each with its position in the encoding.
+    composed: Vec<(usize, Search)>,
+}
+
+impl CoverSearch {
+    fn new(
+        definition: &Arc<Definition>,
+        keys: &ErasedKeys,
+        id: CoverId,
+        hash: HashKey,
+    ) -> Result<CoverSearch, DefinitionError> {
+        let mut spelled = KeyHasher::new(Arc::clone(definition), keys, hash)?;
+        let mut composed = Vec::new();
+        for (place, column) in std::mem::take(&mut spelled.places).into_iter().zip(&keys.columns) {
+            if keys.hashes.contains(&id.marker(Some(*column), hash)) {
+                continue;
+            }
+            let components = spelled.expression(place).components(&definition.input);
+            match Search::of(components, grouping_place(keys, *column), &keys.hashes, hash) {
+                Some(search) => composed.push((place, search)),
+                None => spelled.places.push(place),
+            }
+        }
+        Ok(CoverSearch { id, spelled, composed })
+    }
+
+    fn starts(&self, spelled: KeyHash) -> BTreeSet<KeyHash> {
+        BTreeSet::from([self.id.scope(spelled, self.spelled.hash)])
+    }
+
+    fn of_key(
+        &self,
+        key: &[u8],
+        hashes: &BTreeSet<KeyHash>,
+    ) -> Result<BTreeSet<KeyHash>, FoldError> {
+        let mut ends = self.starts(self.spelled.of_key(key)?);
         if self.composed.is_empty() {
             return Ok(ends);
         }
@@ -180,14 +255,13 @@ impl GroupSearch {
         Ok(ends)
     }
 
-    /// Returns the ends of the chains through the keys of each event.
-    pub fn of_events(
+    fn of_events(
         &self,
         rows: &RecordBatch,
         hashes: &BTreeSet<KeyHash>,
     ) -> Result<Vec<BTreeSet<KeyHash>>, EvaluateError> {
         let scopes = self.spelled.of_events(rows)?;
-        let mut each = Vec::from_iter(scopes.into_iter().map(|scope| BTreeSet::from([scope])));
+        let mut each = Vec::from_iter(scopes.into_iter().map(|scope| self.starts(scope)));
         for (place, search) in &self.composed {
             let values = self.spelled.expression(*place).evaluate(rows)?;
             for (row, ends) in each.iter_mut().enumerate() {
@@ -201,6 +275,7 @@ impl GroupSearch {
 /// The erased groups. As a filter, it passes those of their events that the view's filter passes.
 #[derive(Debug)]
 pub(super) struct ErasedGroups {
+    definition: Arc<Definition>,
     search: GroupSearch,
     hashes: BTreeSet<KeyHash>,
 }
@@ -217,7 +292,11 @@ impl ErasedGroups {
             return Ok(None);
         }
         let search = GroupSearch::new(definition, keys, ErasureTarget::Groups, hash)?;
-        Ok(Some(ErasedGroups { search, hashes: keys.hashes.clone() }))
+        Ok(Some(ErasedGroups {
+            definition: Arc::clone(definition),
+            search,
+            hashes: keys.hashes.clone(),
+        }))
     }
 
     /// Returns true if the encoded key at the start of `key` is that of an erased group.
@@ -234,6 +313,6 @@ impl ErasedGroups {
 
 impl Evaluate for ErasedGroups {
     fn evaluate(&self, rows: &RecordBatch) -> Result<ArrayRef, EvaluateError> {
-        passing(self.has_events(rows)?, self.search.spelled.layout.definition.filter.as_ref(), rows)
+        passing(self.has_events(rows)?, self.definition.filter.as_ref(), rows)
     }
 }

@@ -55,7 +55,7 @@ pub use definition::{
 };
 pub use derivation::{Derivation, Fallbacks, is_measurement, spell};
 pub use embedding::{Embedding, PartSource};
-pub use erased_groups::{ErasureTarget, KeyHasher, grouping_place};
+pub use erased_groups::{CoverId, ErasureTarget, KeyHasher, grouping_place};
 pub use erased_values::{is_decided_by_one_row, value_hashes};
 pub use error::{CorruptState, DefinitionError, FoldError, StoredError};
 pub use inherit::{Conversion, HashKey, Replay};

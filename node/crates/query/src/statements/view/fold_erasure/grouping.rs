@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Failure, Holding, Planner};
 use crate::statements::view::named_keys::KeyPart;
 
+/// The most covers of the groups, or of one aggregate.
+const COVERS_MAX: usize = 256;
+
 /// Grouping keys that together have some parts of the key, by their indexes.
 pub(super) type Cover<'a> = BTreeMap<u16, Holding<'a>>;
 
@@ -35,42 +38,49 @@ impl<'a> Grouping<'a> {
         self.keys.values().any(|key| matches!(key, Holding::Unknown))
     }
 
-    /// Returns grouping keys that find every group which shows all parts but the `known` ones.
+    /// Returns covers that together find every group which shows all parts but the `known` ones.
     /// There are none if one of those parts is in no grouping key.
-    pub fn cover(&self, known: &[&'a KeyPart]) -> Result<Option<Cover<'a>>, Failure> {
-        let needed = Vec::from_iter(self.parts.iter().copied().filter(|it| !known.contains(it)));
-        if needed.iter().any(|part| self.holders(part).is_empty()) {
-            return Ok(None);
+    pub fn covers(&self, known: &[&'a KeyPart]) -> Result<Vec<Cover<'a>>, Failure> {
+        let mut covers = vec![Cover::new()];
+        for part in self.parts.iter().copied().filter(|it| !known.contains(it)) {
+            let choices = self.choices(part);
+            for start in std::mem::take(&mut covers) {
+                for mut cover in choices.iter().cloned() {
+                    cover.extend(start.clone());
+                    covers.push(cover);
+                }
+            }
+            if COVERS_MAX < covers.len() {
+                let place = format!("more than {COVERS_MAX} combinations of its keys");
+                return Err(Failure::Unsearchable(place));
+            }
+        }
+        Ok(covers)
+    }
+
+    /// Returns the alternatives by which one part is found.
+    fn choices(&self, part: &'a KeyPart) -> Vec<Cover<'a>> {
+        let mut holders = self.holders(part);
+        if !holders.values().any(Holding::is_total) {
+            return holders.into_iter().map(|holder| Cover::from([holder])).collect();
         }
 
         // A grouping key that always shows a part finds all groups in which another shows it.
-        let mut cover = Cover::new();
-        for part in &needed {
-            let mut holders = self.holders(part);
-            if 1 < holders.len() {
-                holders.retain(|_, key| key.is_total());
-            }
-            if holders.values().all(Holding::is_composed) {
-                cover.extend(holders.pop_first());
-            } else {
-                cover.extend(holders.into_iter().filter(|(_, key)| !key.is_composed()));
-            }
+        holders.retain(|_, key| key.is_total());
+        if holders.values().all(Holding::is_composed) {
+            return vec![Cover::from_iter(holders.pop_first())];
         }
-
-        // All keys of a cover must match, so it cannot find a part that is in either of two.
-        if needed.iter().all(|part| cover.values().any(|key| key.parts().contains(part))) {
-            Ok(Some(cover))
-        } else {
-            Err(Failure::Unsearchable("its keys".into()))
-        }
+        holders.retain(|_, key| !key.is_composed());
+        vec![holders]
     }
 
-    /// Returns the parts that stay in the groups in which a key of `cover` hides its own.
-    pub fn stranded_parts(&self, cover: &Cover<'a>) -> BTreeSet<KeyPart> {
+    /// Returns the parts that stay in the groups in which a key of a cover hides its own.
+    pub fn stranded_parts(&self, covers: &[Cover<'a>]) -> BTreeSet<KeyPart> {
         let mut stranded = BTreeSet::new();
-        for key in cover.values().filter(|key| !key.is_total()) {
+        for key in covers.iter().flat_map(Cover::values).filter(|key| !key.is_total()) {
             for part in self.parts.iter().copied() {
-                if !key.parts().contains(&part) || 1 < self.holders(part).len() {
+                let is_elsewhere = self.holders(part).values().any(|it| it.parts() != key.parts());
+                if !key.parts().contains(&part) || is_elsewhere {
                     stranded.insert(part.clone());
                 }
             }
@@ -91,4 +101,9 @@ impl<'a> Grouping<'a> {
         let holders = self.keys.iter().filter(|(_, key)| key.parts().contains(&part));
         holders.map(|(index, key)| (*index, key.clone())).collect()
     }
+}
+
+/// Returns true if one of the covers finds all events of an erased key.
+pub(super) fn finds_all(covers: &[Cover<'_>]) -> bool {
+    covers.iter().any(|cover| cover.values().all(Holding::is_total))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use alluvium_base::crypto::sha256;
 use alluvium_core::lineage::{ErasedKeys, KeyHash};
 use alluvium_sql::error::SqlError;
-use alluvium_views::fold::{ErasureTarget, KeyHasher, grouping_place, value_hashes};
+use alluvium_views::fold::{CoverId, ErasureTarget, KeyHasher, grouping_place, value_hashes};
 use arrow::compute::cast;
 
 use super::grouping::Cover;
@@ -18,42 +18,51 @@ impl Planner<'_> {
     /// Returns what the replicas need to find the keys in the `groups` that go and in `arguments`.
     pub(super) fn erased_keys(
         &self,
-        groups: &Cover<'_>,
+        groups: &[Cover<'_>],
         arguments: &Arguments<'_>,
     ) -> Result<ErasedKeys, Failure> {
         let mut erased = ErasedKeys::default();
-        erased.columns.extend(groups.keys());
-        erased.columns.extend(arguments.values().flat_map(|it| it.scope.keys()));
+        let covers = groups.iter().chain(arguments.values().flat_map(|it| &it.scopes));
+        erased.columns.extend(covers.flat_map(Cover::keys));
         erased.arguments.extend(arguments.keys());
 
-        if !groups.is_empty() {
-            let ends = self.add_cover(ErasureTarget::Groups, groups, &mut erased)?;
+        for (cover, number) in groups.iter().zip(0..=u16::MAX) {
+            let id = CoverId { target: ErasureTarget::Groups, number };
+            let ends = self.add_cover(id, cover, &mut erased)?;
             erased.hashes.extend(ends.into_iter().flatten());
         }
         for (place, argument) in arguments {
-            let target = ErasureTarget::Argument(*place);
-            let mut scopes = self.add_cover(target, &argument.scope, &mut erased)?;
-            match &argument.holding {
-                Holding::Key(key) => {
-                    self.add_values(key, *place, &scopes, &mut erased).map_err(Failure::Broken)?;
+            for (cover, number) in argument.scopes.iter().zip(0..=u16::MAX) {
+                let id = CoverId { target: ErasureTarget::Argument(*place), number };
+                let mut scopes = self.add_cover(id, cover, &mut erased)?;
+                match &argument.holding {
+                    Holding::Key(key) => {
+                        self.add_values(key, *place, &scopes, &mut erased)
+                            .map_err(Failure::Broken)?;
+                    }
+                    Holding::Embedded(own) => {
+                        self.add_chains(own, *place, &mut scopes, &mut erased)?;
+                    }
+                    Holding::Nothing | Holding::Unknown => {}
                 }
-                Holding::Embedded(own) => self.add_chains(own, *place, &mut scopes, &mut erased)?,
-                Holding::Nothing | Holding::Unknown => {}
             }
         }
         Ok(erased)
     }
 
-    /// Adds the chain of each named key through the grouping keys of a target. Returns their ends.
+    /// Adds the chain of each named key through the grouping keys of a cover. Returns their ends.
     fn add_cover(
         &self,
-        target: ErasureTarget,
+        id: CoverId,
         cover: &Cover<'_>,
         erased: &mut ErasedKeys,
     ) -> Result<Vec<Option<KeyHash>>, Failure> {
-        let markers = target.markers(erased, &BTreeSet::from_iter(cover.keys().copied()), sha256);
+        let markers = id.markers(erased, &BTreeSet::from_iter(cover.keys().copied()), sha256);
         erased.hashes.extend(markers);
         let mut scopes = self.spelled_hashes(cover).map_err(Failure::Broken)?;
+        for scope in scopes.iter_mut().flatten() {
+            *scope = id.scope(*scope, sha256);
+        }
         for (index, key) in cover {
             if let Holding::Embedded(own) = key {
                 let place = grouping_place(erased, *index);

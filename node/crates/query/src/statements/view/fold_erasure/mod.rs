@@ -25,7 +25,7 @@ use arrow::array::{ArrayRef, AsArray};
 use arrow::compute::cast;
 use arrow::datatypes::DataType;
 
-use self::grouping::{Cover, Grouping};
+use self::grouping::{Cover, Grouping, finds_all};
 use self::notices::keyless_notice;
 pub(super) use self::notices::{groups_notice, spelling_notice};
 use super::erasure::Condition;
@@ -57,7 +57,7 @@ enum Failure {
 struct Argument<'a> {
     holding: Holding<'a>,
     /// The grouping keys that have the parts of the key that it lacks.
-    scope: Cover<'a>,
+    scopes: Vec<Cover<'a>>,
 }
 
 /// The arguments that lose values, by the indexes of the aggregate and the argument.
@@ -195,25 +195,27 @@ impl<'a> Planner<'a> {
 
         // Find the columns of the condition among the grouping keys.
         let grouping = Grouping::new(self);
-        let groups = grouping.cover(&[])?.unwrap_or_default();
+        let mut groups = grouping.covers(&[])?;
+        groups.retain(|cover| !cover.is_empty());
         let loses_groups = !groups.is_empty();
         let mut kept = grouping.stranded_parts(&groups);
 
         // Unless all their events go with those groups, look among the values of the aggregates.
-        let counts = !(loses_groups && groups.values().all(Holding::is_total));
+        let counts = !finds_all(&groups);
         let arguments =
             if counts { self.arguments(&grouping, &mut kept)? } else { Arguments::new() };
         if counts && grouping.has_unknown() {
             return Err(Failure::Unsearchable("its keys".into()));
         }
-        let scopes = Vec::from_iter(arguments.values().flat_map(|it| it.scope.values()));
+        let scopes =
+            Vec::from_iter(arguments.values().flat_map(|it| &it.scopes).flat_map(Cover::values));
         if !loses_groups {
             kept.extend(grouping.parts_outside(&scopes));
         }
 
         let erased = self.erased_keys(&groups, &arguments)?;
         let mut searched = scopes;
-        searched.extend(groups.values());
+        searched.extend(groups.iter().flat_map(Cover::values));
         searched.extend(arguments.values().map(|it| &it.holding));
         let is_shared = searched.iter().any(|it| it.may_be_shared())
             || arguments.values().any(|it| it.holding.is_composed());
@@ -330,18 +332,18 @@ impl<'a> Planner<'a> {
                     Holding::Unknown => return Err(unsearchable_state(column)),
                     holding => holding,
                 };
-                let scope = grouping.cover(holding.parts())?;
-                let is_always_found =
-                    scope.as_ref().is_some_and(|it| it.values().all(Holding::is_total));
-                if !is_always_found {
+                let scopes = grouping.covers(holding.parts())?;
+                if !finds_all(&scopes) {
                     kept.extend(holding.parts().iter().copied().cloned());
                 }
-                let Some(scope) = scope else { continue };
+                if scopes.is_empty() {
+                    continue;
+                }
                 if !lists_values {
                     return Err(unsearchable_state(column));
                 }
-                kept.extend(grouping.stranded_parts(&scope));
-                found.insert((aggregate, argument), Argument { holding, scope });
+                kept.extend(grouping.stranded_parts(&scopes));
+                found.insert((aggregate, argument), Argument { holding, scopes });
             }
         }
         Ok(found)
