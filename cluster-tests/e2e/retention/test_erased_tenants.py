@@ -1,8 +1,10 @@
 """The customer of one tenant is erased from the history of views, and her namesakes stay."""
 
 import json
+import re
 import tempfile
 from functools import partial
+from itertools import product
 from pathlib import Path
 
 from changes.follower import files_with
@@ -40,12 +42,21 @@ def lagged(spelling: str, partition: str = "{t}") -> str:
     return f"{FINAL}SELECT {{t}} AS t, {{c}} AS c, at, {call} AS v FROM $"
 
 
-def preceded(stream: str, values: str = "a.t, a.c, b.c AS d") -> str:
+def preceded(stream: str, values: str = "a.t, a.c, b.c AS d", kind: str = "LEFT") -> str:
     """Joins the events of a stream to those of their tenant two minutes earlier."""
     events = "(SELECT {t} AS t, {c} AS c, at FROM"
     return (
-        f"{FINAL}SELECT {values} FROM {events} {stream}) a LEFT JOIN {events} $) b ON a.t = b.t"
+        f"{FINAL}SELECT {values} FROM {events} {stream}) a {kind} JOIN {events} $) b ON a.t = b.t"
         " AND b.at BETWEEN a.at - INTERVAL '2 minutes' AND a.at - INTERVAL '1 minute'"
+    )
+
+
+def paired(values: str, rest: str = "") -> str:
+    """Joins each event to those of all tenants in the next hour."""
+    return (
+        f"{FINAL}WITH o AS (SELECT {{t}} AS t, {{c}} AS c, item, at FROM $) SELECT {values}"
+        " FROM o a JOIN o b ON a.item = b.item AND b.at BETWEEN a.at AND a.at + INTERVAL '1 hour'"
+        + rest
     )
 
 
@@ -93,6 +104,11 @@ CUBE = {"cubed": ("AS " + TOTALS + "CUBE ({t}, {c})", WHOLE_KEYS)}
 
 # Views that have each part of the key in a form of its own.
 FILLED = {"t": "coalesce({t}, 'none')", "c": "coalesce({c}, 'guest')"}
+COMPOSED = {"t": "{t} || ':' || item", "c": "{c} || ':' || item"}
+CHOSEN_BUYERS = (
+    "SELECT {t} AS t, CASE WHEN item = 1 THEN {c} ELSE 'other' END AS c, count(DISTINCT {c}) AS n"
+    " FROM $ GROUP BY 1, 2"
+)
 AGGREGATES = {
     "filled": TOTALS.format(**FILLED) + "1, 2",
     "filled_buyers": BUYERS.format(**FILLED),
@@ -100,7 +116,15 @@ AGGREGATES = {
     "spelled": TOTALS.format(t="upper({t})", c="lower({c})") + "1, 2",
     "composed": TOTALS.format(t="{t}", c="{c} || ':' || item") + "1, 2",
     "composed_buyers": BUYERS.format(t="{t}", c="{c} || ':' || item"),
+    "two_composed": TOTALS.format(**COMPOSED) + "1, 2",
+    "two_composed_buyers": BUYERS.format(**COMPOSED),
+    "composed_tenant_buyers": BUYERS.format(t=COMPOSED["t"], c="{c}"),
+    "either": "SELECT {t} AS t, CASE WHEN item = 2 THEN {c} END AS c,"
+    " CASE WHEN item = 1 THEN {c} END AS d, count(*) AS n FROM $ GROUP BY 1, 2, 3",
+    "shown_buyers": CHOSEN_BUYERS,
+    "hidden_buyers": CHOSEN_BUYERS.replace("item = 1", "item = 2"),
 }
+PAIRS = "a.t, a.c, b.t AS u, b.c AS d"
 FORMS: Views = {
     **{name: (f"AS {query}", ALL) for name, query in AGGREGATES.items()},
     **{f"{name}_rows": (DATAFLOW + query, ALL) for name, query in AGGREGATES.items()},
@@ -119,6 +143,22 @@ FORMS: Views = {
         ALL,
     ),
     "predecessors": (preceded("$"), ALL),
+    "full_predecessors": (preceded("$", kind="FULL"), ALL),
+    "full_using": (preceded("$", "coalesce(a.t, b.t) AS t, a.c, b.c AS d", "FULL"), ALL),
+    "pairs": (paired(PAIRS), ALL),
+    "triples": (
+        paired(f"{PAIRS}, x.t AS v, x.c AS e", " JOIN o x ON x.item = a.item AND x.at = b.at"),
+        ALL,
+    ),
+    "counted_pairs": (paired(f"{PAIRS}, count(*) AS n", " GROUP BY 1, 2, 3, 4"), ALL),
+    "spelled_pairs": (paired("upper(a.t) AS t, lower(a.c) AS c, b.t AS u, b.c AS d"), ALL),
+    "stored_pairs": (
+        FINAL + "SELECT a.tenant AS t, a.cust, a.doc, a.meta, b.tenant AS u, b.cust AS d,"
+        " b.doc AS e, b.meta AS f FROM $ a JOIN $ b ON a.item = b.item"
+        " AND b.at BETWEEN a.at AND a.at + INTERVAL '1 hour'",
+        ALL,
+    ),
+    "twice_spelled_lag": (lagged("upper").replace("{t} AS t", "upper({t}) AS t"), ALL),
     "hashed_lag": (lagged("md5"), ALL),
     "spelled_lag": (lagged("upper"), ALL),
     "spelled_outer": (HASHED.replace("md5", "upper") + " LEFT JOIN items USING (item)", ALL),
@@ -171,7 +211,7 @@ class ErasedTenants(FoldCase):
                 query = rest.split("AS ", 1)[1].removesuffix("EMIT FINAL").replace("$", "saved")
                 expected = self.node.sql(read.replace("$", f"({query}) q"))
                 rows = once_available(partial(self.node.sql, read.replace("$", name), **login))
-                self.assertCountEqual(rows, [row for row in expected if tenant in ("", row[0])])
+                self.assertCountEqual(rows, [it for it in expected if tenant in str(it[0]).lower()])
 
     def check(self, key: tuple[str, str]) -> None:
         self.start_with(Node(*FLAGS), key, VIEWS | ROLLUPS | CUBE)
@@ -221,20 +261,17 @@ class ErasedTenants(FoldCase):
         self.assert_rows(node, f"SELECT n, d FROM rolled {alike}", (1, 1))
         self.assert_rows(node, "SELECT n, d FROM rolled WHERE c IS NULL", (8, 4), (8, 4))
 
-    def check_forms(self, key: tuple[str, str]) -> None:
-        self.start_with(Node(*FLAGS), key, FORMS)
+    def test_each_field_can_have_its_own_document_and_form(self) -> None:
+        self.start_with(Node(*FLAGS), DOCUMENTS, FORMS)
         self.assertTrue(files_with(self.node, ANN))
         for _ in ("t1", "t2"):
             self.erase()
             self.assert_views()
             self.condition = self.condition.replace("'t1'", "'t2'")
+        self.assert_no_file_has_her()
+
+    def assert_no_file_has_her(self) -> None:
         until(lambda: not any(files_with(self.node, it) for it in {ANN, ANN.lower(), ANN.upper()}))
-
-    def test_each_column_can_have_its_own_form(self) -> None:
-        self.check_forms(COLUMNS)
-
-    def test_each_field_can_have_its_own_document_and_form(self) -> None:
-        self.check_forms(DOCUMENTS)
 
     def test_events_that_get_her_tenant_as_a_constant_stay_while_they_are_retained(self) -> None:
         query = TOTALS.format(t="coalesce({t}, 't1')", c="{c}") + "1, 2"
@@ -258,10 +295,52 @@ class ErasedTenants(FoldCase):
 
     def test_the_other_input_of_an_outer_join_supplies_her_tenant(self) -> None:
         node = Node(*FLAGS)
-        self.start_with(node, COLUMNS, {"v": (preceded("saved", "a.t, b.c"), ALL)})
-        node.sql(f"DELETE FROM orders WHERE {self.condition}")
-        self.assert_rows(node, f"SELECT t FROM v WHERE c = '{ANN}'", ("t2",))
-        self.assert_rows(node, "SELECT count(*), count(c) FROM v WHERE t = 't1'", (3, 1))
+        views = {
+            "lefts": preceded("saved", "a.t, b.c"),
+            "fulls": preceded("saved", "a.t, b.c", "FULL"),
+            "merged": preceded("saved", "coalesce(a.t, b.t) AS t, a.at, b.c", "FULL"),
+        }
+        self.start_with(node, COLUMNS, {it: (views[it], ALL) for it in views})
+        _, notices = node.noticed(f"DELETE FROM orders WHERE {self.condition}")
+        for name, counts in {"lefts": (3, 1), "fulls": (3, 1), "merged": (4, 2)}.items():
+            self.assert_rows(node, f"SELECT t FROM {name} WHERE c = '{ANN}'", ("t2",))
+            self.assert_rows(node, f"SELECT count(*), count(c) FROM {name} WHERE t = 't1'", counts)
+        # An unmatched row of `fulls` has no tenant.
+        self.assertEqual(re.findall(r'"(\w+)" keeps its values of cust', notices), ["fulls"])
+
+    def test_the_tenant_of_one_event_and_the_customer_of_another_are_no_key(self) -> None:
+        day = DAY.replace("(at", "(a.at")
+        views = {
+            "crossed": paired("a.t, b.c"),
+            "listed": paired(
+                f"a.t, b.t AS u, {day} AS w, array_agg(DISTINCT b.c) AS v", " GROUP BY 1, 2, 3"
+            ),
+        }
+        node = Node(*FLAGS)
+        self.start_with(node, COLUMNS, {it: (views[it], ALL) for it in views})
+        self.assertIn('"crossed" keeps its values of cust', self.erase())
+        self.assert_rows(node, f"SELECT count(*) FROM crossed WHERE c = '{ANN}'", (3,))
+        hers = f"SELECT t, u FROM listed WHERE '{ANN}' = ANY(v) ORDER BY t"
+        self.assert_rows(node, hers, ("t1", "t2"), ("t2", "t2"))
+
+    def test_a_fold_does_not_swap_the_parts_of_a_key_between_its_columns(self) -> None:
+        view = "AS SELECT CASE WHEN item = 2 THEN {c} END AS c, {t} AS t,"
+        view += " CASE WHEN item = 1 THEN {c} END AS d, count(*) AS n FROM $ GROUP BY 1, 2, 3"
+        self.start_with(Node(*FLAGS), COLUMNS, {"v": (view, ALL)})
+        self.condition = f"tenant = '{ANN}' AND cust = 't1'"
+        self.erase()
+        self.assert_views()
+
+    def test_a_fold_replays_a_namesake_once_into_groups_that_go_and_that_stay(self) -> None:
+        view = CHOSEN_BUYERS.format(t="{t}", c="lower({c})").replace("AS n", "AS n, count(*) AS e")
+        node = Node(*FLAGS)
+        self.start_with(node, COLUMNS, {"v": (f"AS {view}", ALL)})
+        node.sql("ALTER STREAM orders SET (retention = '1 day')")
+        for stream, item in product(("orders", "saved"), (1, 2)):
+            node.sql(f"INSERT INTO {stream} VALUES ('t1', upper('{ANN}'), NULL, {item}, now())")
+        self.assert_views()
+        self.erase()
+        self.assert_views()
 
     def test_a_partition_that_tenants_share_keeps_her_namesake(self) -> None:
         node = Node(*FLAGS)
@@ -273,18 +352,24 @@ class ErasedTenants(FoldCase):
         self.assert_rows(node, f"SELECT c FROM by_nulls WHERE t = 't1' AND v = '{ANN}'", ("bob",))
 
     def test_tenants_read_their_rows_and_her_name_leaves_the_files(self) -> None:
+        self.check_policies(MIXED, VIEWS)
+
+    def test_each_column_can_have_its_own_form(self) -> None:
+        self.check_policies(COLUMNS, FORMS)
+
+    def check_policies(self, key: tuple[str, str], views: Views) -> None:
         secret = Path(self.enterContext(tempfile.TemporaryDirectory())) / "password"
         secret.write_text(PASSWORD)
         flags = (*FLAGS, "--auth=required", f"--admin-password-file={secret}")
         node = Node(*flags, user="admin", password=PASSWORD)
-        self.start_with(node, MIXED, VIEWS)
+        self.start_with(node, key, views)
         tenants = ("t1", "t2")
         for tenant in tenants:
             node.sql(f"CREATE USER {tenant} PASSWORD '{PASSWORD}'")
         self.assertIn("has no effect", node.noticed("GRANT DELETE ON orders TO t1")[1])
-        for name in VIEWS:
+        for name in views:
             node.sql(f"GRANT SELECT ON {name} TO t1, t2")
-            node.sql(f"CREATE POLICY own ON {name} USING (t = current_user)")
+            node.sql(f"CREATE POLICY own ON {name} USING (t::TEXT ~* current_user)")
         for tenant in tenants:
             self.assert_views(tenant)
         self.assertTrue(files_with(node, ANN))
@@ -296,14 +381,14 @@ class ErasedTenants(FoldCase):
         self.condition = self.condition.replace("'t1'", "'t2'")
         self.erase()
         self.assert_views()
-        until(lambda: not files_with(node, ANN))
+        self.assert_no_file_has_her()
 
     def test_messages_say_what_stays_and_why_a_view_refuses(self) -> None:
         views = {
             "buyers": f"AS {BUYERS}",
             "obscured": DATAFLOW + "SELECT {t} AS t, regexp_replace({c}, 'a+', 'b') AS c FROM $",
             "paired": FINAL
-            + "SELECT a.tenant AS t, b.doc->>'c' AS c, b.tenant AS u, a.doc->>'c' AS d"
+            + "SELECT a.tenant AS t, b.tenant AS u, coalesce(a.doc->>'c', b.doc->>'c') AS c"
             " FROM $ a JOIN $ b ON a.item = b.item AND a.at = b.at",
         }
         node = Node(*FLAGS)

@@ -137,6 +137,17 @@ pub(crate) fn choices(expr: &Expr) -> Option<Vec<usize>> {
     results.iter().map(|it| it.downcast_ref::<Column>().map(Column::index)).collect()
 }
 
+/// See [`Evaluate::is_coalesce`]. The optimizer turns a `coalesce` into a `CASE`.
+pub(crate) fn is_coalesce(expr: &Expr) -> bool {
+    let Some(case) = expr.downcast_ref::<CaseExpr>() else {
+        return expr.downcast_ref::<ScalarFunctionExpr>().is_some_and(|it| it.name() == "coalesce");
+    };
+    case.expr().is_none()
+        && case.when_then_expr().iter().all(|(condition, result)| {
+            condition.downcast_ref::<IsNotNullExpr>().is_some_and(|test| test.arg() == result)
+        })
+}
+
 /// See [`Evaluate::fallbacks`].
 pub(crate) fn fallbacks(expr: &Expr) -> Fallbacks {
     let mut found = Fallbacks { constants: Vec::new(), replace_only_nulls: true };

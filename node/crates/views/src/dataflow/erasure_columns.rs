@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::erasure_forms::{DOCUMENT_FORM, Widening};
-use super::erasure_mentions::{Origin, OriginKind, Share};
+use super::erasure_mentions::{Origin, Share};
+use super::erasure_roles::Role;
 
 /// Stands for the part in a composed value that has all of them.
 pub(super) const ALL_PARTS: usize = usize::MAX;
@@ -25,8 +26,8 @@ pub(super) enum Value {
         is_total: bool,
     },
     /// One part of a key of several that some rows hide, as a key of `ROLLUP` does with a null.
-    /// Its event has the row's other parts, so it can be compared together with those.
-    Masked { part: usize, form: usize },
+    /// It can be compared together with the row's other parts of the same role.
+    Masked { part: usize, form: usize, role: Role },
     /// A value of other events than the row's own, which may [mention](super::erasure_mentions)
     /// the key.
     Shared(Origin, Share),
@@ -65,7 +66,10 @@ pub(super) struct Trace {
 impl Value {
     /// Returns true if the column may reveal the key.
     pub fn reveals(self) -> bool {
-        !matches!(self, Value::Other | Value::Tag | Value::Shared(_, Share::Beside))
+        !matches!(
+            self,
+            Value::Other | Value::Tag | Value::Shared(_, Share::Beside | Share::Joined { .. })
+        )
     }
 
     /// Returns the part and the form that the column has of its own event's key, in any rows.
@@ -76,9 +80,14 @@ impl Value {
 
     /// Returns the value of a column that has the same part in the same rows, in another form.
     pub fn in_form(self, form: usize) -> Value {
+        self.owned().part_and_form().map_or(self, |(part, _)| self.with_key(part, form))
+    }
+
+    /// Returns the value of a column that has some part of the same event in the same rows.
+    pub fn with_key(self, part: usize, form: usize) -> Value {
         match self.owned() {
-            Value::Key { part, is_total, .. } => Value::Key { part, form, is_total }.beside(self),
-            Value::Masked { part, .. } => Value::Masked { part, form }.beside(self),
+            Value::Key { is_total, .. } => Value::Key { part, form, is_total }.beside(self),
+            Value::Masked { role, .. } => Value::Masked { part, form, role }.beside(self),
             _ => self,
         }
     }
@@ -91,12 +100,13 @@ impl Value {
     /// Returns the value of a column that has this one only in some of the erased rows.
     pub fn in_some_rows(self) -> Value {
         match self {
-            Value::Key { part, form, .. } | Value::Masked { part, form } => {
+            Value::Key { part, form, .. } | Value::Masked { part, form, .. } => {
                 Value::Key { part, form, is_total: false }
             }
-            Value::Shared(origin, Share::Key { part, form, .. } | Share::Masked { part, form }) => {
-                Value::Shared(origin, Share::Key { part, form, is_total: false })
-            }
+            Value::Shared(
+                origin,
+                Share::Key { part, form, .. } | Share::Masked { part, form, .. },
+            ) => Value::Shared(origin, Share::Key { part, form, is_total: false }),
             other => other,
         }
     }
@@ -106,7 +116,7 @@ impl Value {
         match self {
             Value::Other | Value::Tag => Value::Other,
             Value::Key { .. } | Value::Masked { .. } | Value::Computed => Value::Computed,
-            Value::Shared(_, Share::Beside) => self,
+            Value::Shared(origin, _) if !self.reveals() => Value::Shared(origin, Share::Beside),
             Value::Shared(origin, _) => Value::Shared(origin, Share::Computed),
         }
     }
@@ -119,11 +129,17 @@ impl Value {
     pub fn owned(self) -> Value {
         let Value::Shared(_, share) = self else { return self };
         match share {
-            Share::Beside => Value::Other,
+            Share::Beside | Share::Joined { .. } => Value::Other,
             Share::Key { part, form, is_total } => Value::Key { part, form, is_total },
-            Share::Masked { part, form } => Value::Masked { part, form },
+            Share::Masked { part, form, role } => Value::Masked { part, form, role },
             Share::Listed(_) | Share::Computed => Value::Computed,
         }
+    }
+
+    /// Like [`Value::owned`], for a row in which both sides of a full join match.
+    pub fn matched(self) -> Value {
+        let Value::Shared(_, Share::Joined { part, form }) = self else { return self.owned() };
+        Value::Key { part, form, is_total: true }
     }
 
     /// Returns the value after an origin has brought it into the row of another event.
@@ -132,7 +148,7 @@ impl Value {
             Value::Shared(..) => return self,
             Value::Other | Value::Tag => Share::Beside,
             Value::Key { part, form, is_total } => Share::Key { part, form, is_total },
-            Value::Masked { part, form } => Share::Masked { part, form },
+            Value::Masked { part, form, role } => Share::Masked { part, form, role },
             Value::Computed => Share::Computed,
         };
         Value::Shared(origin, share)
@@ -206,16 +222,27 @@ impl Trace {
     /// Returns the trace for an operator that takes every key in a row for the row's own.
     pub fn owned(&self) -> Trace {
         let revealing = self.columns.iter().filter(|value| value.reveals());
-        let origins = Vec::from_iter(BTreeSet::from_iter(revealing.map(|value| value.origin())));
-        let is_mixed = match origins[..] {
-            // The tenant of the row is that of the joined event too.
-            [None, Some(Origin { kind: OriginKind::ScopedSide { unjoined }, .. })] => {
-                self.partial_key().is_none_or(|parts| parts.contains(&unjoined))
-            }
-            _ => 1 < origins.len(),
+        let origins = Vec::from_iter(BTreeSet::from_iter(revealing.filter_map(|it| it.origin())));
+
+        // The row may have the tenant of a joined event, but no customer of its own.
+        let is_only_key = |origin: Origin| {
+            let scope = origin.unjoined().zip(self.partial_key());
+            !self.reveals_own() || scope.is_some_and(|(unjoined, parts)| !parts.contains(&unjoined))
         };
-        let values = self.columns.iter().map(|value| value.owned());
-        self.with(values.map(|value| if is_mixed { value.in_some_rows() } else { value }))
+        let is_mixed = match origins[..] {
+            [] => false,
+            [origin] => !is_only_key(origin),
+            [one, other] => !(one.shares_scope(other) && is_only_key(one)),
+            _ => true,
+        };
+        self.with(self.columns.iter().map(|value| match value.origin() {
+            _ if is_mixed => value.owned().in_some_rows(),
+            // A side of a full join is null in some rows that the other side has the key in.
+            Some(own) if origins.iter().any(|it| it.shares_scope(own)) => {
+                self.mask(value.matched()).unwrap_or(value.owned().in_some_rows())
+            }
+            _ => value.owned(),
+        }))
     }
 
     /// Returns the part of the key that a value has by itself, in any spelling.
@@ -241,13 +268,14 @@ impl Trace {
         }
     }
 
-    /// Returns the present parts, if some are missing and nothing else reveals the key. Such a
-    /// part, as the tenant of a customer, belongs to other keys too.
+    /// Returns the present parts, if each event lacks some and nothing else reveals the key. Such
+    /// a part, as the tenant of a customer, belongs to other keys too.
     pub fn partial_key(&self) -> Option<BTreeSet<usize>> {
         let has_more = self
             .own_values()
             .any(|value| matches!(value, Value::Key { part: ALL_PARTS, .. } | Value::Computed));
-        Some(self.present_parts()).filter(|it| !has_more && (1..self.parts).contains(&it.len()))
+        let is_partial = !has_more && self.whole_events().is_empty();
+        Some(self.present_parts()).filter(|parts| is_partial && !parts.is_empty())
     }
 
     /// Returns true if two forms find the same keys.

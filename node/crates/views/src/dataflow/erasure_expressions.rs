@@ -9,6 +9,7 @@ use super::changes::conform;
 use super::erasure_columns::{ALL_PARTS, Flow, Trace, Value};
 use super::erasure_forms::{Form, Forms, Spelling};
 use super::erasure_mentions::Share;
+use super::erasure_roles::Role;
 use super::erasure_values::null_columns;
 use crate::fold::{Derivation, Embedding, Evaluate, PartSource, spell, text_of};
 
@@ -78,12 +79,12 @@ impl Trace {
         forms: &Forms,
     ) -> Vec<(Value, DataType, Derivation)> {
         let (value, derivation) = (self.columns[column], expression.derivation(column));
-        if let Value::Key { form, is_total, .. } = value.owned()
+        if let Some((_, form)) = value.owned().part_and_form()
             && self.is_document(form)
             && !matches!(derivation, Derivation::Identity { spelling: None, .. })
         {
             let fields = self.parts_in(value.owned()).map(|part| {
-                let key = Value::Key { part, form: 0, is_total }.beside(value);
+                let key = value.with_key(part, 0);
                 match expression.field_derivation(column, &forms.paths()[part]) {
                     Some(own) => (key, DataType::Utf8, own),
                     None => (value.obscured(), DataType::Utf8, Derivation::Unknown),
@@ -102,7 +103,7 @@ impl Trace {
             return None;
         };
         let part = self.part_in(value.owned()).filter(|_| 1 < self.parts)?;
-        Some(Value::Masked { part, form }.beside(value))
+        Some(Value::Masked { part, form, role: value.owned().role() }.beside(value))
     }
 
     /// Returns the value of an expression that gives a part of the key or a null.
@@ -168,11 +169,14 @@ impl Trace {
 
         // A key that is spelled alike loses its rows too, and only events can bring them back.
         let is_injective = spelling.is_injective();
+        if earlier == 0 && is_total {
+            forms.spelled_parts.push((part, spelling.clone()));
+        }
         let spelled = Form::Spelled { earlier, spelling };
         let can_find = match (self.widening, self.flow) {
-            (Some(wide), _) if earlier == 0 && part == wide.part => {
+            (Some(wide), _) if earlier == 0 && wide.form_of(part).is_some() => {
                 // A choice among columns can take the value from another one.
-                is_total && forms.find(&spelled) == Some(wide.form)
+                is_total && forms.find(&spelled) == wide.form_of(part)
             }
             (None, Flow::Events) => true,
             (_, Flow::Events | Flow::Stored) => is_injective,
@@ -184,10 +188,26 @@ impl Trace {
 
     /// Returns the value of an expression that chooses among copies of the key, as `coalesce` does.
     fn chosen(&self, expression: &dyn Evaluate) -> Option<Value> {
-        let mut values =
-            expression.choices()?.into_iter().map(|it| self.columns[it].in_some_rows());
-        let first = values.next().filter(|value| matches!(value, Value::Key { .. }))?;
-        values.all(|value| value == first).then_some(first)
+        let values = Vec::from_iter(expression.choices()?.into_iter().map(|it| self.columns[it]));
+        match values[..] {
+            // Both sides of a full join have the tenant on which they are joined.
+            [one @ Value::Shared(left, _), other @ Value::Shared(right, _)] => {
+                let own = one.matched();
+                let is_joined = left.shares_scope(right)
+                    && own == other.matched()
+                    && left.unjoined() != Some(self.part_in(own)?);
+                let shown = if expression.is_coalesce() { own } else { self.mask(own)? };
+                is_joined.then_some(shown)
+            }
+            [first @ Value::Masked { .. }, ..] if values.iter().all(|it| *it == first) => {
+                Some(first)
+            }
+            [first @ (Value::Key { .. } | Value::Masked { .. }), ..] => {
+                let key = first.in_some_rows();
+                values.iter().all(|value| value.in_some_rows() == key).then_some(key)
+            }
+            _ => None,
+        }
     }
 
     /// Returns the value of an expression among whose components one part of the key, or all of
@@ -225,7 +245,7 @@ impl Trace {
         let value = if is_total || part == ALL_PARTS {
             Value::Key { part, form, is_total }
         } else {
-            Value::Masked { part, form }
+            Value::Masked { part, form, role: Role::ALL }
         };
         Some(value.beside(first))
     }

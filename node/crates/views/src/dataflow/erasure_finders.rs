@@ -98,7 +98,16 @@ impl Trace {
             return None;
         }
 
-        // Any masked column of a part may be the one that shows it.
+        let mut copies = Vec::new();
+        for event in self.whole_events() {
+            copies.extend(event.masked_copies()?.into_iter().map(KeyCopy::of));
+        }
+        (!copies.is_empty()).then_some(Finder { copies, is_total: false, tag: None })
+    }
+
+    /// Returns the combinations of columns that can have the key of one event. Any masked column
+    /// of a part may be the one that shows it.
+    fn masked_copies(&self) -> Option<Vec<Vec<Place>>> {
         let mut copies: Vec<Vec<Place>> = vec![Vec::new()];
         for part in 0..self.parts {
             let places = self.total_places(part).unwrap_or_else(|| self.places_of(part));
@@ -109,8 +118,7 @@ impl Trace {
                 return None;
             }
         }
-        let copies = copies.into_iter().map(KeyCopy::of).collect();
-        Some(Finder { copies, is_total: false, tag: None })
+        Some(copies)
     }
 
     /// Returns the columns with the first form in which all erased rows have a part. A form does

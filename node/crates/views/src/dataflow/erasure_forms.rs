@@ -39,16 +39,39 @@ pub(super) struct Spelling {
     pub input: DataType,
 }
 
-/// The part that a [widened](super::erasure_trace) erasure compares by one spelled form.
+/// A part of the key, and a spelling of its plain value.
+pub(super) type SpelledPart = (usize, Spelling);
+
+/// The parts that a [widened](super::erasure_trace) erasure compares by a spelled form, each with
+/// that form.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Widening {
-    pub part: usize,
-    pub form: usize,
+pub(super) struct Widening([Option<(usize, usize)>; Widening::PARTS_MAX]);
+
+/// The forms of one erasure.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Forms {
+    numbered: Vec<Form>,
+    /// The spellings that the trace has met, whether or not rows can be found by them.
+    pub spelled_parts: Vec<SpelledPart>,
 }
 
-/// The forms of one erasure, by their numbers.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Forms(Vec<Form>);
+impl Widening {
+    pub const PARTS_MAX: usize = 4;
+
+    /// Returns the widening by some spellings, if there are any, and adds their forms.
+    pub fn by(spellings: &[SpelledPart], forms: &mut Forms) -> Option<Widening> {
+        let parts = std::array::from_fn(|index| {
+            let (part, spelling) = spellings.get(index)?.clone();
+            Some((part, forms.add(Form::Spelled { earlier: 0, spelling })))
+        });
+        (!spellings.is_empty()).then_some(Widening(parts))
+    }
+
+    /// Returns the form by which a part is compared, if that part is widened.
+    pub fn form_of(&self, part: usize) -> Option<usize> {
+        self.0.iter().flatten().find(|it| it.0 == part).map(|it| it.1)
+    }
+}
 
 impl Spelling {
     /// Returns true if it gives no two keys the same value.
@@ -61,20 +84,20 @@ impl Spelling {
 impl Forms {
     /// Returns a form, unless it is the first.
     pub fn get(&self, form: usize) -> Option<&Form> {
-        self.0.get(form.checked_sub(1)?)
+        self.numbered.get(form.checked_sub(1)?)
     }
 
     /// Returns the number of a form, if it has one. Equal expressions give equal forms.
     pub fn find(&self, form: &Form) -> Option<usize> {
         let text = format!("{form:?}");
-        Some(1 + self.0.iter().position(|known| format!("{known:?}") == text)?)
+        Some(1 + self.numbered.iter().position(|known| format!("{known:?}") == text)?)
     }
 
     /// Returns the number of a form, and adds it if it is new.
     pub fn add(&mut self, form: Form) -> usize {
         self.find(&form).unwrap_or_else(|| {
-            self.0.push(form);
-            self.0.len()
+            self.numbered.push(form);
+            self.numbered.len()
         })
     }
 

@@ -32,13 +32,15 @@ impl ErasurePlan {
         let mut erased = self.keys(BTreeSet::new(), hash);
         let mut searched = BTreeSet::from([vec![0; keys.len()]]);
         searched.extend(self.copies().into_iter().map(|copy| erased.hashed_forms(&copy.forms)));
-        let widened = Vec::from_iter(searched.iter().filter_map(|forms| erased.widened(forms)));
-        searched.extend(widened);
 
         for row in 0..keys[0].len() {
             let key = Vec::from_iter(keys.iter().map(|part| part.slice(row, 1)));
             for forms in &searched {
                 erased.add(&key, forms)?;
+                let widened = erased.widen(&mut key.clone(), forms);
+                if widened != *forms {
+                    erased.add(&key, &widened)?;
+                }
             }
         }
 

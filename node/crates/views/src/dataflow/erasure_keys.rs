@@ -93,14 +93,11 @@ impl Keys {
         let mut found = self.have_hashes(&key, &forms)?;
 
         // A widened erasure also finds the plain keys that it spells like an erased one.
-        if let Some((wide, forms)) = self.widening.zip(self.widened(&forms)) {
-            for row in (0..found.len()).filter(|row| key[wide.part].is_valid(*row)) {
+        if self.widening.is_some() {
+            for (row, found) in found.iter_mut().enumerate() {
                 let mut own = Vec::from_iter(key.iter().map(|part| part.slice(row, 1)));
-                let Some(spelled) = self.forms.convert(wide.form, &own[wide.part]) else {
-                    continue;
-                };
-                own[wide.part] = spelled;
-                found[row] |= self.have_hashes(&own, &forms)?[0];
+                let widened = self.widen(&mut own, &forms);
+                *found |= widened != forms && self.have_hashes(&own, &widened)?[0];
             }
         }
         Ok(found)
@@ -112,12 +109,20 @@ impl Keys {
         forms.iter().map(|form| if is_document(*form) { 0 } else { *form }).collect()
     }
 
-    /// Returns the further forms by which a widened erasure compares a key with these.
-    pub fn widened(&self, forms: &[usize]) -> Option<Vec<usize>> {
-        let wide = self.widening.filter(|wide| forms[wide.part] == 0)?;
+    /// Spells the plain parts of one key that the erasure widens, and returns its new forms. A
+    /// part whose spelling fails stays plain.
+    pub fn widen(&self, key: &mut [ArrayRef], forms: &[usize]) -> Vec<usize> {
         let mut forms = forms.to_vec();
-        forms[wide.part] = wide.form;
-        Some(forms)
+        for (part, (value, form)) in key.iter_mut().zip(&mut forms).enumerate() {
+            if *form == 0
+                && value.is_valid(0)
+                && let Some(wide) = self.widening.and_then(|it| it.form_of(part))
+                && let Some(spelled) = self.forms.convert(wide, value)
+            {
+                (*value, *form) = (spelled, wide);
+            }
+        }
+        forms
     }
 
     /// Returns for each row the hash of the forms, and of the parts outside composed values.

@@ -31,8 +31,15 @@ impl Mask {
 }
 
 impl Trace {
-    /// Returns the parts that a row may have while another is masked, given all masks so far.
+    /// Returns the parts that a row may have without the others, given all masks so far.
     pub fn lone_parts(&self, masks: &[Mask]) -> Vec<usize> {
+        self.events().iter().flat_map(|event| event.lone_parts_of_event(masks)).collect()
+    }
+
+    fn lone_parts_of_event(&self, masks: &[Mask]) -> Vec<usize> {
+        if let Some(parts) = self.partial_key() {
+            return Vec::from_iter(parts);
+        }
         let masks_of = |part: usize| Vec::from_iter(masks.iter().filter(|it| it.part == part));
         let is_masked = |part: usize| {
             self.columns

@@ -17,6 +17,7 @@ use super::erasure_finders::KeyCopy;
 use super::erasure_keys::{Keys, retracted};
 use super::erasure_listings::{ListedColumn, Listing};
 use super::erasure_plan::ErasurePlan;
+use super::erasure_roles::Role;
 use super::erasure_trace::{KEEPS_VALUES, Obstacle};
 use super::graph::NodeId;
 
@@ -38,13 +39,14 @@ pub(super) enum OriginKind {
     /// An aggregate or a window function.
     Function,
     /// One whose group or partition fixes the other parts of the key, such as the tenant.
-    ScopedFunction,
+    /// It reads the events with this role.
+    ScopedFunction(Role),
     /// The optional side of a left or right join.
     Side,
     /// One that is joined on all parts of the key but this, as on the tenant of a customer.
     ScopedSide { unjoined: usize },
-    /// A side of a full join.
-    FullSide,
+    /// A side of a full join, which can be scoped in the same way.
+    FullSide { unjoined: Option<usize> },
     /// Several of those, or one and the row itself. Nothing finds the key in such a value.
     Mixed,
 }
@@ -54,10 +56,12 @@ pub(super) enum OriginKind {
 pub(super) enum Share {
     /// Another value of the event that has the key.
     Beside,
+    /// A value of another stream that equals a part of the key wherever a full join matches.
+    Joined { part: usize, form: usize },
     /// As [`Value::Key`].
     Key { part: usize, form: usize, is_total: bool },
     /// As [`Value::Masked`].
-    Masked { part: usize, form: usize },
+    Masked { part: usize, form: usize, role: Role },
     /// The key among others, in the [listing](super::erasure_listings) with this index.
     Listed(usize),
     /// As [`Value::Computed`].
@@ -86,28 +90,65 @@ impl Mention {
 impl Origin {
     pub const MIXED: Origin = Origin { node: 0, index: 0, kind: OriginKind::Mixed };
 
-    /// Returns the origin of a function whose result has `value`, and whose group or partition
-    /// has the columns `scope`.
-    pub fn of_function(node: NodeId, index: usize, value: Value, scope: &Trace) -> Origin {
+    /// Returns the origin of a function whose result has `value` of the events with a role, and
+    /// whose group or partition has the columns `scope`.
+    pub fn of_function(
+        (node, index): (NodeId, usize),
+        value: Value,
+        role: Role,
+        scope: &Trace,
+    ) -> Origin {
+        let scope = scope.of_role(role);
         let known = scope.with(scope.columns.iter().copied().chain([value])).present_parts();
         let is_scoped = 1 < scope.parts && known.len() == scope.parts;
-        let kind = if is_scoped { OriginKind::ScopedFunction } else { OriginKind::Function };
+        let kind = if is_scoped { OriginKind::ScopedFunction(role) } else { OriginKind::Function };
         Origin { node, index, kind }
     }
 
     /// Returns true for an input of a join.
     pub fn is_side(self) -> bool {
-        matches!(self.kind, OriginKind::Side | OriginKind::ScopedSide { .. } | OriginKind::FullSide)
+        matches!(self.kind, OriginKind::Side | OriginKind::ScopedSide { .. }) || self.is_full()
     }
 
-    /// Returns true if the row has the parts of the key that the origin lacks.
-    fn is_scoped(self) -> bool {
-        matches!(self.kind, OriginKind::ScopedFunction | OriginKind::ScopedSide { .. })
+    pub fn is_full(self) -> bool {
+        matches!(self.kind, OriginKind::FullSide { .. })
+    }
+
+    /// Returns the one part of the key on which a side is not joined.
+    pub fn unjoined(self) -> Option<usize> {
+        match self.kind {
+            OriginKind::ScopedSide { unjoined } => Some(unjoined),
+            OriginKind::FullSide { unjoined } => unjoined,
+            _ => None,
+        }
+    }
+
+    /// Returns the role of the row's parts that complete the key, if the origin is scoped.
+    pub fn scope(self) -> Option<Role> {
+        match self.kind {
+            OriginKind::ScopedFunction(role) => Some(role),
+            _ => self.unjoined().map(|_| Role::ALL),
+        }
+    }
+
+    /// Returns a side that no longer takes parts of the key from the row.
+    pub fn unscoped(self) -> Origin {
+        let kind = match self.kind {
+            OriginKind::ScopedSide { .. } => OriginKind::Side,
+            OriginKind::FullSide { .. } => OriginKind::FullSide { unjoined: None },
+            other => other,
+        };
+        Origin { kind, ..self }
     }
 
     /// Returns true for the two sides of one full join.
     pub fn faces(self, other: Origin) -> bool {
-        self.kind == OriginKind::FullSide && self != other && self.node == other.node
+        self.is_full() && self != other && self.node == other.node
+    }
+
+    /// Returns true for the two sides of a scoped full join.
+    pub fn shares_scope(self, other: Origin) -> bool {
+        self.faces(other) && self.kind == other.kind && self.unjoined().is_some()
     }
 }
 
@@ -123,7 +164,7 @@ impl Trace {
                 // differ from this state.
                 let is_document =
                     |it: &Value| matches!(it, Value::Key { form, .. } if self.is_document(*form));
-                if origin.is_scoped()
+                if origin.scope().is_some()
                     && self.columns.iter().any(is_document)
                     && (0..self.fields).any(|part| !parts.contains(&part))
                 {
@@ -138,6 +179,13 @@ impl Trace {
         Ok(mentions)
     }
 
+    /// Returns the parts that the unmatched rows of a full join have without the others.
+    pub fn unmatched_parts(&self, plan: &ErasurePlan) -> Vec<usize> {
+        let origins = BTreeSet::from_iter(self.columns.iter().filter_map(|value| value.origin()));
+        let sides = origins.into_iter().filter(|it| it.is_full() && it.unjoined().is_some());
+        sides.flat_map(|it| self.of_origin(it, &plan.listings).lone_parts(&plan.masks)).collect()
+    }
+
     /// Returns the trace of the rows as if they belonged to the events of one origin.
     fn of_origin(&self, origin: Origin, listings: &[Listing]) -> Trace {
         let mut alone = self.with(self.columns.iter().map(|value| match *value {
@@ -148,11 +196,15 @@ impl Trace {
 
         // The row supplies the other parts. If it supplied all, the key would be its own.
         let present = alone.present_parts();
-        if origin.is_scoped() && !present.is_empty() {
-            for (own, value) in alone.columns.iter_mut().zip(&self.columns) {
-                if self.part_in(*value).is_some_and(|part| !present.contains(&part)) {
-                    *own = *value;
-                }
+        let Some(role) = origin.scope().filter(|_| !present.is_empty()) else { return alone };
+        let is_missing = |part: usize| !present.contains(&part) && origin.unjoined() != Some(part);
+        for (own, mut value) in alone.columns.iter_mut().zip(self.of_role(role).columns) {
+            // The other side of a full join has those parts only where it matches.
+            if value.origin().is_some_and(|other| origin.shares_scope(other)) {
+                value = self.mask(value.matched()).unwrap_or(Value::Other);
+            }
+            if self.part_in(value).is_some_and(is_missing) {
+                *own = value;
             }
         }
         alone
@@ -164,7 +216,7 @@ impl Trace {
         let mut needs_finder = false;
         for (column, value) in self.columns.iter().enumerate() {
             let Value::Shared(own, share) = *value else { continue };
-            if origin.kind == OriginKind::FullSide && own.node == origin.node {
+            if origin.is_full() && own.node == origin.node {
                 mention.pair.push(column);
             }
             match share {
@@ -217,7 +269,8 @@ impl Keys {
         let mut changed = BTreeSet::new();
         let mut emptied = BTreeSet::new();
         for mention in mentions {
-            for row in self.remove_mention(mention, &mut columns)?.values().set_indices_u32() {
+            let found = self.remove_mention(mention, stored.rows.columns(), &mut columns)?;
+            for row in found.values().set_indices_u32() {
                 changed.insert(row);
                 let is_null = |column: &usize| columns[*column].is_null(row as usize);
                 if !mention.pair.is_empty() && mention.pair.iter().all(is_null) {
@@ -232,16 +285,18 @@ impl Keys {
         Changes::concat(schema, vec![retracted(stored.take(&Vec::from_iter(changed))?), blanked])
     }
 
-    /// Blanks one mention, and returns which rows had it.
+    /// Blanks one mention, and returns which rows had it. The search reads the `original` columns,
+    /// because another mention may have blanked a part that they share.
     pub fn remove_mention(
         &self,
         mention: &Mention,
+        original: &[ArrayRef],
         columns: &mut [ArrayRef],
     ) -> Result<BooleanArray, ArrowError> {
         // Remove the keys.
         let mut changed = BooleanArray::from(vec![false; columns[0].len()]);
         for copy in &mention.keys {
-            let found = self.find_copy(copy, columns)?.into();
+            let found = self.find_copy(copy, original)?.into();
             if let [column] = copy.columns[..] {
                 columns[column] = nullif(&columns[column], &found)?;
             }

@@ -3,8 +3,8 @@
 
 use std::iter::repeat_n;
 
-use super::erasure_columns::{Flow, Trace, Value};
-use super::erasure_mentions::{Origin, OriginKind};
+use super::erasure_columns::{ALL_PARTS, Flow, Trace, Value};
+use super::erasure_mentions::{Origin, OriginKind, Share};
 use super::erasure_plan::{ErasureEffect, Remainder};
 use super::erasure_sites::{HAS_FREED, Traced};
 use super::erasure_trace::{Obstacle, Tracer};
@@ -14,16 +14,17 @@ use super::join::{Join, UnpairedRows};
 const HAS_NESTED_KEY: Obstacle =
     "joins on a range and on an array or struct, so it cannot list rows";
 
-/// The parts of a key on which the inputs are joined, if that is all but one. Those, such as the
-/// tenant, are the same for both rows of a pair.
+/// The parts of a key on which the inputs are joined. Those, such as the tenant, are the same for
+/// both rows of a pair.
 struct Scope {
-    unjoined: usize,
-    /// The columns of the join's output in which an input without erased rows has them.
+    /// The other parts.
+    unjoined: Vec<usize>,
+    /// The columns of the join's output in which an input without erased rows has joined parts.
     columns: Vec<(usize, Value)>,
 }
 
 impl Scope {
-    /// `sides` has the trace of each input with erased rows.
+    /// `sides` has the trace of each input with erased rows. A key of one part has no scope.
     fn of(join: &Join, sides: &[(usize, Trace)]) -> Option<Scope> {
         let (side, rows) = sides.first()?;
         let (input, other) = (&join.inputs[*side], &join.inputs[1 - side]);
@@ -42,7 +43,34 @@ impl Scope {
             }
             parts.retain(|it| *it != part);
         }
-        (parts.len() == 1 && 1 < rows.parts).then(|| Scope { unjoined: parts[0], columns })
+        (1 < rows.parts).then_some(Scope { unjoined: parts, columns })
+    }
+
+    /// Returns the part on which the inputs are not joined, if that is just one.
+    fn only_unjoined(&self) -> Option<usize> {
+        if let [part] = self.unjoined[..] { Some(part) } else { None }
+    }
+
+    /// Returns what a part in one input becomes if the other input has erased rows too.
+    fn paired(
+        &self,
+        value: Value,
+        (side, rows): (usize, &Trace),
+        is_optional: bool,
+    ) -> Option<Value> {
+        let (Value::Key { part, form, is_total: true } | Value::Masked { part, form, .. }) = value
+        else {
+            return None;
+        };
+        let is_joined = rows.parts_in(value).all(|it| !self.unjoined.contains(&it));
+        let role = match value.role() {
+            _ if part == ALL_PARTS => return None,
+            _ if is_joined && !is_optional => return Some(value),
+            // With one unjoined part, any combination of columns is the key of one of the events.
+            role if is_joined || self.unjoined.len() == 1 => role,
+            role => role.on_side(side)?,
+        };
+        Some(Value::Masked { part, form, role })
     }
 }
 
@@ -68,9 +96,9 @@ impl Tracer<'_> {
         // A row of the other input must outlast a pair that can no longer be retracted.
         let is_optional = |side: usize| join.inputs[1 - side].unpaired != UnpairedRows::Never;
         let scope = Scope::of(join, &sides);
-        let unjoined = scope.as_ref().map(|scope| scope.unjoined);
+        let unjoined = scope.as_ref().and_then(Scope::only_unjoined);
         let kind = match unjoined {
-            _ if join.is_full() => OriginKind::FullSide,
+            _ if join.is_full() => OriginKind::FullSide { unjoined },
             Some(unjoined) => OriginKind::ScopedSide { unjoined },
             None => OriginKind::Side,
         };
@@ -78,7 +106,9 @@ impl Tracer<'_> {
         for (side, rows) in &mut sides {
             let shares = self.is_bounded[id] && is_optional(*side) && !is_apart;
             let mut origins = rows.columns.iter().filter_map(|value| value.origin());
-            if (shares || has_both) && origins.any(|it| it.kind == OriginKind::ScopedFunction) {
+            if (shares || has_both)
+                && origins.any(|it| matches!(it.kind, OriginKind::ScopedFunction(_)))
+            {
                 return Err(HAS_FREED);
             }
             if shares && rows.reveals_own() {
@@ -88,17 +118,21 @@ impl Tracer<'_> {
                 }
                 if join.is_full() {
                     output.columns.fill(Value::Other.shared_by(origin(1 - *side)));
-                } else if let Some(scope) = &scope {
+                }
+                if let Some(scope) = scope.as_ref().filter(|_| unjoined.is_some()) {
                     for (column, value) in &scope.columns {
-                        output.columns[*column] = *value;
+                        output.columns[*column] = match value.part_and_form() {
+                            Some((part, form)) if join.is_full() => {
+                                Value::Shared(origin(1 - *side), Share::Joined { part, form })
+                            }
+                            _ => *value,
+                        };
                     }
                 }
             }
         }
 
         let both_lose = has_both && sides.iter().all(|(_, rows)| rows.reveals_own());
-        let is_inner = !is_optional(0) && !is_optional(1);
-        let unjoined = unjoined.filter(|_| is_inner);
         for (side, rows) in &sides {
             let input = &join.inputs[*side];
             let is_shown = join.shows_pairs || input.unpaired != UnpairedRows::Never;
@@ -108,12 +142,20 @@ impl Tracer<'_> {
             let is_total = !both_lose || (is_apart && !is_optional(*side));
             let shown = &rows.columns[..if is_shown { input.width } else { 0 }];
             let start = if join.shows_pairs { side * join.inputs[0].width } else { 0 };
+
+            // The tenant of the other input completes a mentioned key only if it is joined.
+            let ends_scope = has_both && !is_apart && sides[1 - side].1.reveals_own();
             for (own, value) in output.columns[start..].iter_mut().zip(shown) {
-                *own = match unjoined.zip(rows.part_in(*value)) {
-                    _ if is_total => *value,
-                    Some((unjoined, part)) if part != unjoined => *value,
-                    Some(_) => rows.mask(*value).unwrap_or(*value),
-                    None => value.in_some_rows(),
+                if unjoined.is_some() && value.origin().and_then(Origin::unjoined) == unjoined {
+                    *own = *value;
+                    continue;
+                }
+                let value = if ends_scope { without_scope(*value) } else { *value };
+                let paired = |scope: &Scope| scope.paired(value, (*side, rows), is_optional(*side));
+                *own = if is_total {
+                    value
+                } else {
+                    scope.as_ref().and_then(paired).unwrap_or(value.in_some_rows())
                 };
             }
         }
@@ -163,9 +205,7 @@ impl Tracer<'_> {
 /// Returns a value whose origin no longer takes parts of the key from the row.
 fn without_scope(value: Value) -> Value {
     match value {
-        Value::Shared(origin @ Origin { kind: OriginKind::ScopedSide { .. }, .. }, share) => {
-            Value::Shared(Origin { kind: OriginKind::Side, ..origin }, share)
-        }
+        Value::Shared(origin, share) => Value::Shared(origin.unscoped(), share),
         other => other,
     }
 }

@@ -189,6 +189,8 @@ impl Tracer<'_> {
         for column in sketches {
             owned.columns[column] = input.columns[column];
         }
+        let unmatched = input.of(0..group.key_count()).unmatched_parts(&self.plan);
+        self.plan.kept_parts.extend(unmatched);
         let input = &owned;
         let keys = input.of(0..group.key_count());
         let finder = keys.finder();

@@ -66,10 +66,11 @@ impl Sealer<'_> {
             *column = new_null_array(column.data_type(), 1);
         }
         let key = window.peers.encode_columns(&peers)?.get(0).to_vec();
-        let mut columns: Vec<ArrayRef> = [&peers[..width], &reached.state].concat();
+        let original: Vec<ArrayRef> = [&peers[..width], &reached.state].concat();
+        let mut columns = original.clone();
         let mut has_changed = false;
         for mention in self.mentions {
-            has_changed |= self.keys.remove_mention(mention, &mut columns)?.value(0);
+            has_changed |= self.keys.remove_mention(mention, &original, &mut columns)?.value(0);
         }
         let sealed = Subtotal { key, state: columns.split_off(width) };
 

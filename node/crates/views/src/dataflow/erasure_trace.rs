@@ -9,20 +9,20 @@
 //! depend on the erased ones, the second retracts what is still open, and one copy erases for all.
 //!
 //! If some state has the key only as `lower(key)` and earlier state has it as it is, they would
-//! lose different rows. The last attempts are therefore *widened*: all state compares one part of
-//! the key by one spelling, and the other keys with that spelling get their retained events back.
+//! lose different rows. The last attempts are therefore *widened*: all state compares some parts
+//! of the key by a spelling, and the other keys that are spelled alike get their retained events
+//! back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use alluvium_core::meta::erasures::KeyColumns;
-use arrow::datatypes::DataType;
 
 use super::erasure_columns::{Flow, Trace, Value};
-use super::erasure_forms::{DOCUMENT_FORM, Form, Spelling, Widening};
+use super::erasure_forms::{DOCUMENT_FORM, Form, SpelledPart, Widening};
 use super::erasure_plan::{ErasureEffect, ErasurePlan, Guard, Port, Remainder, Task};
 use super::erasure_unions::MIXES_ROWS;
 use super::graph::{Graph, NodeId, Operator};
-use crate::fold::{Derivation, is_measurement};
+use crate::fold::is_measurement;
 
 /// The reason for which a view cannot follow a `DELETE`. It completes "the view …".
 pub type Obstacle = &'static str;
@@ -34,6 +34,9 @@ const KEEPS_PARTS: Obstacle = "may have deleted values in its state, but cannot 
 const HAS_MANY_FIELDS: Obstacle = "cannot search for a key of more than 64 fields of JSON";
 const NEEDS_KEYS: Obstacle = "may have deleted values in its state, but cannot search for them: \
      that needs a condition with = or IN, on columns or on fields (->>) of JSON";
+
+/// The most combinations of spellings by which an erasure is tried.
+const WIDENINGS_MAX: usize = 64;
 
 /// One attempt to plan an erasure.
 pub(super) struct Tracer<'a> {
@@ -68,48 +71,35 @@ impl Graph {
         if (u64::BITS as usize) < paths.len() {
             return Err(HAS_MANY_FIELDS);
         }
-        let parts = sources.values().map(Vec::len).max().unwrap_or(0);
-        self.plan_by(sources, paths, None).or_else(|obstacle| {
-            // An injective spelling costs no other key its history, so those come first.
-            let mut spellings = self.spellings(paths);
-            spellings.sort_by_key(|spelling| !spelling.is_injective());
-            let mut widenings =
-                spellings.iter().flat_map(|it| (0..parts).map(move |part| (part, it)));
-            widenings.find_map(|wide| self.plan_by(sources, paths, Some(wide)).ok()).ok_or(obstacle)
-        })
-    }
+        let mut first_obstacle = None;
+        let mut pending: VecDeque<Vec<SpelledPart>> = VecDeque::from([Vec::new()]);
+        for _ in 0..WIDENINGS_MAX {
+            let Some(wide) = pending.pop_front() else { break };
+            let mut met = Vec::new();
+            match self.plan_by(sources, paths, &wide, &mut met) {
+                Ok(plan) => return Ok(plan),
+                Err(obstacle) => first_obstacle = first_obstacle.or(Some(obstacle)),
+            }
 
-    /// Returns the distinct spellings that the graph computes of any column, or of these fields.
-    fn spellings(&self, paths: &[Vec<String>]) -> Vec<Spelling> {
-        let mut derivations = Vec::new();
-        for node in &self.nodes {
-            let Operator::Project(values) = &node.operator else { continue };
-            let fields = self.nodes[node.inputs[0]].schema.fields();
-            for value in values.iter().filter(|value| !value.is_trivial()) {
-                for (column, field) in fields.iter().enumerate().filter(|it| value.reads(it.0)) {
-                    derivations.push((value.derivation(column), field.data_type().clone()));
-                    let own = paths.iter().filter_map(|path| value.field_derivation(column, path));
-                    derivations.extend(own.map(|derivation| (derivation, DataType::Utf8)));
-                }
+            // Widen one more part. An injective spelling costs no other key its history, so those
+            // come first.
+            let mut seen = BTreeSet::new();
+            met.retain(|it| wide.iter().all(|own| own.0 != it.0) && seen.insert(format!("{it:?}")));
+            met.sort_by_key(|(_, spelling)| !spelling.is_injective());
+            if wide.len() < Widening::PARTS_MAX {
+                pending.extend(met.into_iter().map(|next| [wide.clone(), vec![next]].concat()));
             }
         }
-        let spellings =
-            derivations.into_iter().filter_map(|(derivation, input)| match derivation {
-                Derivation::Identity { spelling: Some(expression), is_total: true } => {
-                    Some(Spelling { expression, input })
-                }
-                _ => None,
-            });
-        let mut seen = BTreeSet::new();
-        spellings.filter(|spelling| seen.insert(format!("{spelling:?}"))).collect()
+        Err(first_obstacle.unwrap_or(KEEPS_VALUES))
     }
 
-    /// Plans an erasure, given any part and spelling by which it is widened.
+    /// Plans an erasure that is widened by `wide`. Adds the spellings that it passes to `met`.
     fn plan_by(
         &self,
         sources: &KeyColumns,
         paths: &[Vec<String>],
-        wide: Option<(usize, &Spelling)>,
+        wide: &[SpelledPart],
+        met: &mut Vec<SpelledPart>,
     ) -> Result<ErasurePlan, Obstacle> {
         let parts = sources.values().map(Vec::len).max().unwrap_or(0);
         let seeds = BTreeMap::from_iter(sources.iter().map(|(source, columns)| {
@@ -128,18 +118,17 @@ impl Graph {
         let is_apart =
             |plan: &ErasurePlan| plan.effects.iter().all(|it| *it == ErasureEffect::Rows);
         // A tag is of no use unless all state that has the key has it too.
-        let attempt = |retracts| {
-            let run = |uses_tags| {
+        let mut attempt = |retracts| {
+            let mut run = |uses_tags| {
                 let mut tracer = Tracer { uses_tags, ..Tracer::new(self, retracts) };
                 let forms = &mut tracer.plan.forms;
                 if !paths.is_empty() {
                     forms.add(Form::Document(paths.to_vec()));
                 }
-                tracer.plan.widening = wide.map(|(part, spelling)| {
-                    let form = forms.add(Form::Spelled { earlier: 0, spelling: spelling.clone() });
-                    Widening { part, form }
-                });
-                tracer.run(&seeds, parts)
+                tracer.plan.widening = Widening::by(wide, forms);
+                let traced = tracer.run(&seeds, parts);
+                met.append(&mut tracer.plan.forms.spelled_parts);
+                traced.map(|()| tracer.plan)
             };
             let explained =
                 |it: Obstacle| if it == KEEPS_VALUES && 1 < parts { KEEPS_PARTS } else { it };
@@ -157,8 +146,8 @@ impl Graph {
     /// Returns why they may not stay.
     pub fn check_counting(&self, source: usize, condition: &[usize]) -> Result<(), Obstacle> {
         let values = condition.iter().map(|column| (*column, Value::Computed)).collect();
-        let plan = Tracer::new(self, false).run(&BTreeMap::from([(source, values)]), 0);
-        plan.map(drop).map_err(|it| if it == KEEPS_VALUES { NEEDS_KEYS } else { it })
+        let traced = Tracer::new(self, false).run(&BTreeMap::from([(source, values)]), 0);
+        traced.map_err(|it| if it == KEEPS_VALUES { NEEDS_KEYS } else { it })
     }
 
     /// Returns the other sources whose rows a union or a full join mixes with those of `sources`,
@@ -216,12 +205,12 @@ impl<'a> Tracer<'a> {
         }
     }
 
-    /// `seeds` has the columns of each source that have something of the key.
+    /// Completes the plan. `seeds` has the columns of each source that have something of the key.
     fn run(
-        mut self,
+        &mut self,
         seeds: &BTreeMap<usize, BTreeMap<usize, Value>>,
         parts: usize,
-    ) -> Result<ErasurePlan, Obstacle> {
+    ) -> Result<(), Obstacle> {
         let fields = self.plan.forms.paths().len();
         let keys = seeds.values().flat_map(BTreeMap::values).filter_map(|it| it.part_and_form());
         let first_fields = keys.filter(|it| it.0 < fields).fold(0, |bits, it| bits | (1 << it.0));
@@ -248,13 +237,6 @@ impl<'a> Tracer<'a> {
             traces.push(trace.map(|trace| self.outlet(id, trace)).transpose()?.flatten());
         }
 
-        // The spelling of another column says nothing about this part, and may make all keys alike.
-        if let Some(Widening { part, form }) = self.plan.widening {
-            let mut values = traces.iter().flatten().flat_map(|trace| &trace.columns);
-            if !values.any(|value| value.owned().part_and_form() == Some((part, form))) {
-                return Err(KEEPS_VALUES);
-            }
-        }
         if let Some(result) = traces.pop().flatten().filter(|it| it.flow != Flow::Retracted) {
             let node = self.graph.nodes.len();
             for action in self.actions(Port::Input(node, 0), &result)? {
@@ -270,7 +252,7 @@ impl<'a> Tracer<'a> {
         // Rows are restored only once nothing more is removed.
         self.last_tasks.sort_by_key(|task| matches!(task, Task::Restore(_)));
         self.plan.tasks.append(&mut self.last_tasks);
-        Ok(self.plan)
+        Ok(())
     }
 
     /// Returns the trace of an operator's output, and adds its tasks.

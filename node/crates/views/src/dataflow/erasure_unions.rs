@@ -142,6 +142,12 @@ fn renumbered(union: NodeId, input: &Trace) -> Trace {
     input.with(input.columns.iter().map(|value| {
         let Value::Shared(origin, share) = *value else { return *value };
         let index = input.columns.iter().take_while(|it| it.origin() != Some(origin)).count();
+
+        // The sides of two full joins would then seem to share their tenants.
+        let mut origins = input.columns.iter().filter_map(|it| it.origin());
+        let is_one_of_two =
+            origin.is_full() && origins.any(|it| it.is_full() && it.node != origin.node);
+        let origin = if is_one_of_two { origin.unscoped() } else { origin };
         Value::Shared(Origin { node: union, index, ..origin }, share)
     }))
 }

@@ -64,7 +64,9 @@ impl Call {
         let result = self.result_of(input);
         let listing = self.listing(input, listings);
         let shown = listing.as_ref().map_or(result, Listing::item);
-        let origin = Origin::of_function(place.0, place.1, shown, keys);
+        let argument = self.kept_arguments().next().map_or(Value::Other, |it| input.columns[it]);
+        let role = argument.origin().and_then(Origin::scope).unwrap_or(argument.role());
+        let origin = Origin::of_function(place, shown, role, keys);
         match listing {
             Some(listing) => Value::Shared(origin, Share::Listed(listing.index_in(listings))),
             None => result.as_result_of(origin),

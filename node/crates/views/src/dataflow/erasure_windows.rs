@@ -17,6 +17,7 @@ use super::erasure_expressions::result_for_nulls;
 use super::erasure_listings::{Listing, ListingKind};
 use super::erasure_mentions::{Origin, Share};
 use super::erasure_plan::{Action, ErasureEffect, Guard, Port, Task};
+use super::erasure_roles::Role;
 use super::erasure_sites::{HAS_FREED, Traced};
 use super::erasure_trace::{Obstacle, Tracer};
 use super::graph::{Graph, NodeId, Operator};
@@ -196,7 +197,7 @@ impl Tracer<'_> {
         for (index, (value, function)) in values.iter_mut().zip(expressions(window)).enumerate() {
             let listing = self.function_listing(window, index, rows);
             let shown = listing.map_or(*value, |it| self.plan.listings[it].item());
-            let origin = Origin::of_function(id, index, shown, &partition);
+            let origin = Origin::of_function((id, index), shown, Role::ALL, &partition);
             *value = match listing {
                 Some(listing) => Value::Shared(origin, Share::Listed(listing)),
                 None => value.as_result_of(origin),

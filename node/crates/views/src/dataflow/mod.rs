@@ -71,6 +71,7 @@ mod erasure_pairs;
 mod erasure_plan;
 mod erasure_replay;
 mod erasure_restore;
+mod erasure_roles;
 mod erasure_rows;
 mod erasure_sites;
 mod erasure_tags;

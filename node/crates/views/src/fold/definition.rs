@@ -102,6 +102,11 @@ pub trait Evaluate: Send + Sync + Debug {
         None
     }
 
+    /// Returns true if the value is known to be the first of some values that is not null.
+    fn is_coalesce(&self) -> bool {
+        false
+    }
+
     /// Returns an input column, if the value is known to be its conversion to JSON or a constant.
     fn json_column(&self) -> Option<usize> {
         None

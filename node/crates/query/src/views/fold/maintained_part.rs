@@ -36,8 +36,8 @@ use super::aggregate_calls::{Call, added_call_of, call_of, grouping_sets_refusal
 use super::flatten::flatten;
 use crate::views::components::components;
 use crate::views::derivation::{
-    choices, derivation, fallbacks, is_injective, is_integer_cast, is_text_cast, json_column, mask,
-    unmasked,
+    choices, derivation, fallbacks, is_coalesce, is_injective, is_integer_cast, is_text_cast,
+    json_column, mask, unmasked,
 };
 use crate::views::evaluate_error;
 use crate::views::json_fields::{field_paths, over_field, over_fields};
@@ -159,6 +159,10 @@ impl Evaluate for Physical {
 
     fn choices(&self) -> Option<Vec<usize>> {
         choices(&self.0)
+    }
+
+    fn is_coalesce(&self) -> bool {
+        is_coalesce(&self.0)
     }
 
     fn json_column(&self) -> Option<usize> {
