@@ -308,6 +308,34 @@ class ErasedTenants(FoldCase):
         # An unmatched row of `fulls` has no tenant.
         self.assertEqual(re.findall(r'"(\w+)" keeps its values of cust', notices), ["fulls"])
 
+    def test_a_full_join_on_the_tenant_keeps_the_history_of_the_other_stream(self) -> None:
+        node = self.enterContext(Node(*FLAGS))
+        node.sql("CREATE STREAM idle (n INT)")
+        for stream in ("orders", "refunds"):
+            node.sql(
+                f"CREATE STREAM {stream} (tenant INT, id INT, cust TEXT, item INT)"
+                " WITH (partitions = 1, retention = '1 second')"
+            )
+        query = (
+            "SELECT coalesce(o.tenant, r.tenant) AS t, o.id, o.cust, r.id AS rid, r.cust AS rcust{}"
+            " FROM orders o FULL JOIN refunds r ON o.tenant = r.tenant AND o.item = r.item"
+        )
+        _, warnings = node.noticed(f"CREATE MATERIALIZED VIEW merged AS {query.format('')}")
+        self.assertIn('"merged" will refuse a DELETE on "orders"', warnings)
+        node.sql(f"CREATE MATERIALIZED VIEW shown AS {query.format(', o.tenant')}")
+        node.sql("INSERT INTO orders VALUES (1, 7, 'ann', 10), (1, 8, 'cy', 30), (1, 5, 'ann', 40)")
+        node.sql("INSERT INTO refunds VALUES (1, 7, 'bob', 20), (1, 9, 'ann', 30)")
+        until(partial(self.has_expired, node))
+        until(partial(self.assert_rows, node, "SELECT count(*) FROM refunds", (0,)))
+
+        others = [(None, None, 7, "bob"), (8, "cy", 9, "ann")]
+        for key in ("id = 7", "cust = 'ann'"):
+            delete = f"DELETE FROM orders WHERE tenant = 1 AND {key}"
+            self.assertIn('"merged"', node.error(delete))
+            node.sql(delete, options="-c alluvium.erasure_skips=merged")
+        self.assert_rows(node, "SELECT id, cust, rid, rcust FROM shown", *others)
+        self.assert_rows(node, "SELECT id, cust, rid, rcust FROM merged WHERE 0 < rid", *others)
+
     def test_the_tenant_of_one_event_and_the_customer_of_another_are_no_key(self) -> None:
         day = DAY.replace("(at", "(a.at")
         views = {
@@ -318,7 +346,7 @@ class ErasedTenants(FoldCase):
         }
         node = Node(*FLAGS)
         self.start_with(node, COLUMNS, {it: (views[it], ALL) for it in views})
-        self.assertIn('"crossed" keeps its values of cust', self.erase())
+        self.assertRegex(self.erase(), r'"crossed" cannot find the events .*, cust, .* stays')
         self.assert_rows(node, f"SELECT count(*) FROM crossed WHERE c = '{ANN}'", (3,))
         hers = f"SELECT t, u FROM listed WHERE '{ANN}' = ANY(v) ORDER BY t"
         self.assert_rows(node, hers, ("t1", "t2"), ("t2", "t2"))

@@ -353,13 +353,16 @@ impl Effect {
         let united = plan.graph.united_with(&self.erased);
         let are_numbers = keys.values().all(|values| is_measurement(values.data_type()));
         let rereads_all = plan.graph.can_reread() && !plan.graph.has_horizon();
+        let is_apart = self.has_unmixed_part(plan);
         for (source, schema) in sources_of(plan) {
             if !united.contains(&(source as u16)) {
                 continue;
             }
             let stream = &plan.streams[plan.scans[source].stream];
-            let columns = key_columns(keys, schema);
             let is_whole = rereads_all && !has_expired(stream);
+
+            // Rows that the view tells apart must not be lost because their columns are namesakes.
+            let columns = key_columns(keys, schema).filter(|_| is_whole || !is_apart);
             if columns.is_none() && are_numbers && !is_whole {
                 return Err(MIXES_NUMBERS);
             }
@@ -367,6 +370,18 @@ impl Effect {
             self.united.insert(stream.definition.name.clone());
         }
         Ok(())
+    }
+
+    /// Returns true if the view has some part of the key only from the erased sources. A full join
+    /// on the tenant, for example, mixes the tenants of its inputs but not their customers.
+    fn has_unmixed_part(&self, plan: &DataflowPlan) -> bool {
+        let parts = self.erased.values().map(Vec::len).min().unwrap_or(0);
+        (0..parts).any(|part| {
+            let sources = self.erased.iter().map(|(source, key)| (*source, vec![key[part]]));
+            let paths = Vec::from_iter(self.paths.get(part).cloned());
+            let alone = plan.graph.plan_erasure(&KeyColumns::from_iter(sources), &paths);
+            alone.is_ok_and(|alone| alone.has_tasks())
+        })
     }
 
     /// Adds the sources of the rows that an outer join before a union shows, but has not stored.
