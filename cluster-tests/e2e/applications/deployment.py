@@ -2,7 +2,7 @@
 
 import importlib
 import tempfile
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Self
@@ -91,15 +91,15 @@ class Deployment(ExitStack):
         """Returns a client of all nodes, which uses `first` for as long as that is up."""
         return Client([it.client for it in sorted(self.nodes, key=lambda it: it is not first)])
 
-    def install(self, name: str) -> Any:
-        """Runs an application's SQL, and returns its client."""
+    def install(self, name: str, edit: Callable[[str], str] = str) -> Any:
+        """Runs an application's SQL, and returns its client. `edit` can change the schema."""
         folder, module = ROOT / "examples" / name, f"examples.{name}.client"
         if (folder / "postgres.sql").exists():
             self.postgres.sql((folder / "postgres.sql").read_text())
             self.db.script(self.postgres.server("shop" if name == "retail" else "finance"))
             self.db.script((folder / "source.sql").read_text())
         pager = f"'{self.sites[name].url}v1/streams/logs.pager/events'"
-        self.db.script((folder / "schema.sql").read_text().replace(":'pager'", pager))
+        self.db.script(edit((folder / "schema.sql").read_text()).replace(":'pager'", pager))
         if (folder / "files.sql").exists():
             self.db.script(self.store.server("lake"))
             self.db.script((folder / "files.sql").read_text())
