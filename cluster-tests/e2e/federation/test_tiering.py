@@ -125,7 +125,8 @@ class Tiering(Case):
         self.assertLess(metric(new[1], "tier_read_bytes"), 2 * disk)
         self.assertEqual(new[2].sql("SELECT sum(length(line)) / count(*) FROM logs"), [(132,)])
 
-    def test_a_node_that_seals_late_keeps_the_space_to_seal(self):
+    def with_late_sealer(self):
+        """Returns two of three nodes. The second has a small disk, and seals after the others."""
         flags = [f"--tier-url=file://{self.directory()}", "--memory-bytes=1GB"]
         first = self.enterContext(Node(*flags, *SEALING))
         self.enterContext(Node(*flags, *SEALING, seed=first))
@@ -133,9 +134,26 @@ class Tiering(Case):
         self.limit_disk(late, 96 << 20)
         until(lambda: first.sql("SELECT count(*) FROM system.nodes") == [(3,)])
         first.sql(STREAM.replace("partitions = 2", "partitions = 1"))
+        return first, late
+
+    def test_a_node_that_seals_late_keeps_the_space_to_seal(self):
+        first, late = self.with_late_sealer()
         for start in range(0, 500_000, 25_000):
             insert(first, start, start + 25_000)
         self.evicted(late, 500_000)
+
+    def test_a_replica_without_the_space_to_seal_catches_up_and_frees_its_log(self):
+        first, late = self.with_late_sealer()
+        for start in range(0, 150_000, 25_000):
+            insert(first, start, start + 25_000)
+        until(lambda: self.assertEqual(late.sql("SELECT count(*) FROM logs"), [(150_000,)]))
+        disk = late.folder / "data"
+        (disk / "ballast").write_bytes(bytes(shutil.disk_usage(disk).free - (16 << 20)))
+        # The leader keeps 16 MiB of entries for a lagging replica, and then offers a checkpoint.
+        for start in range(150_000, 325_000, 25_000):
+            once_available(lambda start=start: insert(first, start, start + 25_000))
+        self.evicted(late, 325_000)
+        until(lambda: self.assertLess(28 << 20, shutil.disk_usage(disk).free))
 
     def decommission(self, node, through):
         [(number,)] = through.sql(f"SELECT node FROM system.nodes WHERE peer = '{node.peer}'")

@@ -7,7 +7,8 @@
 //!
 //! A partition's owner (its leader) rejects events as soon as the reserve is touched. A follower
 //! accepts them until half of it is used, because the entries that free space come after them in
-//! the log.
+//! the log. The size of an entry is not checked, so on a small disk both stop earlier by a *margin*
+//! that holds a large one.
 //!
 //! Space is never allocated in advance. A segment writer checks before it starts and repeatedly as
 //! the file grows, since events that arrive in the meantime take precedence.
@@ -24,6 +25,9 @@ const RESERVE_BYTES: u64 = 512 << 20;
 
 /// A small disk reserves 1/N of its size instead.
 const RESERVE_DIVISOR: u64 = 20;
+
+/// The space that an entry of 4 MiB takes in the WAL, in the log and in its segment.
+const ENTRY_SPACE_BYTES: u64 = 12 << 20;
 
 /// The maximum time for which a free space reading is cached.
 const CHECK_MICROS_MAX: u64 = 100_000;
@@ -52,8 +56,9 @@ impl DiskSpace {
         let reserve_bytes =
             reserve_bytes.unwrap_or_else(|| RESERVE_BYTES.min(space.total_bytes / RESERVE_DIVISOR));
         let checked_at_micros = AtomicU64::new(micros(&*clock));
-        let enough = AtomicBool::new(reserve_bytes <= space.free_bytes);
-        let enough_to_follow = AtomicBool::new(reserve_bytes / 2 <= space.free_bytes);
+        let free_bytes = space.free_bytes.saturating_sub(margin_bytes(reserve_bytes));
+        let enough = AtomicBool::new(reserve_bytes <= free_bytes);
+        let enough_to_follow = AtomicBool::new(reserve_bytes / 2 <= free_bytes);
         let dir = dir.to_path_buf();
         Ok(DiskSpace { dir, reserve_bytes, clock, checked_at_micros, enough, enough_to_follow })
     }
@@ -63,7 +68,7 @@ impl DiskSpace {
         self.reserve_bytes
     }
 
-    /// True if the reserve and `pending_bytes` are free, according to a cached reading.
+    /// True if the reserve, the margin and `pending_bytes` are free, according to a cached reading.
     pub(crate) fn is_enough(&self, pending_bytes: u64) -> bool {
         self.check_if_due(pending_bytes);
         self.enough.load(Ordering::Relaxed)
@@ -113,7 +118,7 @@ impl DiskSpace {
 
     fn check(&self, pending_bytes: u64) {
         let free_bytes = match space(&self.dir) {
-            Ok(space) => Some(space.free_bytes),
+            Ok(space) => Some(space.free_bytes.saturating_sub(margin_bytes(self.reserve_bytes))),
             Err(error) => {
                 tracing::error!(%error, "cannot read free disk space; rejecting writes");
                 None
@@ -136,6 +141,11 @@ impl DiskSpace {
             }
         }
     }
+}
+
+/// Returns what half of the reserve lacks to hold a large entry, but at most two reserves.
+fn margin_bytes(reserve_bytes: u64) -> u64 {
+    ENTRY_SPACE_BYTES.saturating_sub(reserve_bytes / 2).min(reserve_bytes.saturating_mul(2))
 }
 
 struct Space {
@@ -176,6 +186,12 @@ mod tests {
         fn elapsed(&self) -> Duration {
             Duration::ZERO
         }
+    }
+
+    #[test]
+    fn only_a_small_disk_has_a_margin() {
+        let margins = [0, 1, 8, 24, 512].map(|reserve_mib| margin_bytes(reserve_mib << 20) >> 20);
+        assert_eq!(margins, [0, 2, 8, 0, 0]);
     }
 
     #[test]

@@ -125,6 +125,12 @@ impl Shared {
         )
     }
 
+    /// True if there is space for `bytes` that let the log shrink. They may use the reserve.
+    pub(crate) fn has_space_to_free(&self, bytes: u64) -> bool {
+        let pending = self.databases.pending_bytes(0) + self.metrics.queued_bytes.get();
+        self.disk_space.is_enough_to_seal(bytes, 0, pending)
+    }
+
     /// Returns the directory of a group's segments.
     pub(crate) fn segment_dir(&self, group: GroupId) -> PathBuf {
         self.dir.join("segments").join(group.0.to_string())

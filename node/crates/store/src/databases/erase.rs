@@ -38,6 +38,16 @@ impl Databases {
     /// Removes truncated entries and deleted manifest rows from the WAL, the tables and the blob
     /// files of the log database.
     pub(crate) fn erase_truncated(&self) -> Result<(), StoreError> {
+        self.compact_log(1.0)
+    }
+
+    /// Like [`Databases::erase_truncated`], but keeps the blob files that have live entries.
+    pub(crate) fn drop_truncated_files(&self) -> Result<(), StoreError> {
+        self.compact_log(0.0)
+    }
+
+    /// Compacts the log database, and copies the live entries out of this share of its blob files.
+    fn compact_log(&self, blob_share: f64) -> Result<(), StoreError> {
         // Another caller must not restore the cutoff below while this one compacts.
         let _erasing = self.erasing.lock();
         let failed = || self.failed(Database::Log, "compact the log database");
@@ -49,7 +59,7 @@ impl Databases {
             let option = ("blob_garbage_collection_age_cutoff", share.to_string());
             self.raft.set_options_cf(self.log(), &[(option.0, &option.1)]).map_err(failed())
         };
-        collect(1.0)?;
+        collect(blob_share)?;
         self.raft.compact_range_cf_opt(self.log(), None::<&[u8]>, None::<&[u8]>, &thorough());
         collect(1.0 / BLOB_GC_DIVISOR as f64)
     }
@@ -57,9 +67,17 @@ impl Databases {
     /// Returns the size of the log's entries in files and memtables, truncated ones included.
     pub(crate) fn log_bytes(&self) -> u64 {
         let sizes = ["total-sst-files-size", "total-blob-file-size", "cur-size-all-mem-tables"];
-        let size =
-            |name| self.raft.property_int_value_cf(self.log(), format!("rocksdb.{name}").as_str());
-        sizes.into_iter().filter_map(|name| size(name).ok()?).sum()
+        sizes.into_iter().map(|name| self.log_property(name)).sum()
+    }
+
+    /// Returns the size of the log's tables, which have the entries that are too small for blobs.
+    pub(crate) fn log_table_bytes(&self) -> u64 {
+        self.log_property("total-sst-files-size")
+    }
+
+    fn log_property(&self, name: &str) -> u64 {
+        let value = self.raft.property_int_value_cf(self.log(), format!("rocksdb.{name}").as_str());
+        value.ok().flatten().unwrap_or(0)
     }
 
     /// Removes the deleted and overwritten entries in ranges of keys from the state database.

@@ -36,6 +36,8 @@ pub struct Staging {
     parts: Vec<Part>,
     /// The most recently written file, with its index in `parts`.
     open: Option<(usize, SegmentFileWriter)>,
+    /// The check for disk space before each write.
+    has_space: fn(&Shared, u64) -> bool,
 }
 
 /// A guard that allows one transfer per group at a time, since two would write to the same files.
@@ -97,13 +99,18 @@ impl Staging {
             part.refresh_length()?;
             missing_bytes += part.offer.file_bytes - part.bytes;
         }
-        if 0 < missing_bytes && !shared.has_space_for(missing_bytes) {
+
+        // A snapshot replaces the tail as a seal would, so one that is no larger gets that space.
+        let replaces_tail = logs.get(group).is_some_and(|it| missing_bytes <= it.view().tail_bytes);
+        let has_space: fn(&Shared, u64) -> bool =
+            if replaces_tail { Shared::has_space_to_seal } else { Shared::has_space_for };
+        if 0 < missing_bytes && !has_space(shared, missing_bytes) {
             return Err(StoreError::NoSpace);
         }
         if parts.iter().any(|part| matches!(part, Part::Fetched(_))) {
             create_dirs(shared, &dir, &incoming)?;
         }
-        Ok(Staging { claim, offer, dir, parts, open: None })
+        Ok(Staging { claim, offer, dir, parts, open: None, has_space })
     }
 
     /// Returns the offer.
@@ -143,7 +150,7 @@ impl Staging {
             let end = at.saturating_add(bytes.len() as u64);
             return Err(self.invalid(format!("{segment} has {length} bytes, not {end}")));
         }
-        if !self.claim.shared.has_space_for(bytes.len() as u64) {
+        if !(self.has_space)(&self.claim.shared, bytes.len() as u64) {
             return Err(StoreError::NoSpace);
         }
         let mut file = match self.open.take() {

@@ -319,6 +319,20 @@ impl Store {
         self.shared.databases.erase_truncated().map(|()| true)
     }
 
+    /// Deletes the log's files that have only truncated entries. This copies no large entry, so it
+    /// needs little space. Returns false if even that is missing. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the database cannot be written.
+    pub fn drop_truncated_files(&self) -> Result<bool, StoreError> {
+        let databases = &self.shared.databases;
+        let copied = databases.log_table_bytes().min(self.shared.metrics.tail_bytes.get());
+        if !self.shared.has_space_to_free(copied) {
+            return Ok(false);
+        }
+        databases.drop_truncated_files().map(|()| true)
+    }
+
     /// True if the disk has room for a second copy of the entries that the log still needs.
     #[must_use]
     pub fn has_space_to_rewrite_log(&self) -> bool {
