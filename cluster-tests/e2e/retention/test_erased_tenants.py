@@ -311,30 +311,48 @@ class ErasedTenants(FoldCase):
     def test_a_full_join_on_the_tenant_keeps_the_history_of_the_other_stream(self) -> None:
         node = self.enterContext(Node(*FLAGS))
         node.sql("CREATE STREAM idle (n INT)")
-        for stream in ("orders", "refunds"):
+        for stream in ("orders", "refunds", "visits"):
             node.sql(
                 f"CREATE STREAM {stream} (tenant INT, id INT, cust TEXT, item INT)"
                 " WITH (partitions = 1, retention = '1 second')"
             )
-        query = (
-            "SELECT coalesce(o.tenant, r.tenant) AS t, o.id, o.cust, r.id AS rid, r.cust AS rcust{}"
+        joined = (
+            "AS t, o.id, o.cust, r.id AS rid, r.cust AS rcust"
             " FROM orders o FULL JOIN refunds r ON o.tenant = r.tenant AND o.item = r.item"
         )
-        _, warnings = node.noticed(f"CREATE MATERIALIZED VIEW merged AS {query.format('')}")
-        self.assertIn('"merged" will refuse a DELETE on "orders"', warnings)
-        node.sql(f"CREATE MATERIALIZED VIEW shown AS {query.format(', o.tenant')}")
-        node.sql("INSERT INTO orders VALUES (1, 7, 'ann', 10), (1, 8, 'cy', 30), (1, 5, 'ann', 40)")
-        node.sql("INSERT INTO refunds VALUES (1, 7, 'bob', 20), (1, 9, 'ann', 30)")
+        visits = "FULL JOIN visits v ON v.tenant = coalesce(o.tenant, r.tenant) AND v.item = o.item"
+        views = {
+            "shown": f"o.tenant, coalesce(o.tenant, r.tenant) {joined}",
+            "merged": f"coalesce(o.tenant, r.tenant) {joined}",
+            "swapped": f"coalesce(r.tenant, o.tenant) {joined}",
+            "three": f"coalesce(o.tenant, r.tenant, v.tenant) {joined} {visits}",
+        }
+        for name, query in views.items():
+            _, warnings = node.noticed(f"CREATE MATERIALIZED VIEW {name} AS SELECT {query}")
+            self.assertNotRegex(warnings, 'will refuse a DELETE on "(orders|refunds)"')
+
+        # The item of a refund is no tenant, so it could make an order look like another tenant's.
+        mixed = f"CREATE MATERIALIZED VIEW mixed AS SELECT coalesce(r.item, o.tenant) {joined}"
+        self.assertRegex(node.noticed(mixed)[1], '"mixed" .*will refuse a DELETE on "orders"')
+        node.sql(
+            "INSERT INTO orders VALUES (1, 7, 'ann', 10), (1, 8, 'cy', 30), (1, 5, 'ann', 40),"
+            " (1, 4, 'ann', NULL), (1, 3, 'ann', 50), (2, 7, 'ann', 10), (NULL, 7, 'ann', 10)"
+        )
+        node.sql(
+            "INSERT INTO refunds VALUES (1, 7, 'bob', 20), (1, 9, 'ann', 30), (1, 6, 'ann', 50)"
+        )
         until(partial(self.has_expired, node))
         until(partial(self.assert_rows, node, "SELECT count(*) FROM refunds", (0,)))
 
-        others = [(None, None, 7, "bob"), (8, "cy", 9, "ann")]
         for key in ("id = 7", "cust = 'ann'"):
             delete = f"DELETE FROM orders WHERE tenant = 1 AND {key}"
-            self.assertIn('"merged"', node.error(delete))
-            node.sql(delete, options="-c alluvium.erasure_skips=merged")
-        self.assert_rows(node, "SELECT id, cust, rid, rcust FROM shown", *others)
-        self.assert_rows(node, "SELECT id, cust, rid, rcust FROM merged WHERE 0 < rid", *others)
+            self.assertIn('"mixed"', node.error(delete))
+            node.sql(delete, options="-c alluvium.erasure_skips=mixed")
+        refunds = [(1, None, None, 7, "bob"), (1, None, None, 6, "ann"), (1, 8, "cy", 9, "ann")]
+        namesakes = [(2, 7, "ann", None, None), (None, 7, "ann", None, None)]
+        for name in views:
+            rows = node.sql(f"SELECT t, id, cust, rid, rcust FROM {name}")
+            self.assertCountEqual(rows, refunds + namesakes, name)
 
     def test_the_tenant_of_one_event_and_the_customer_of_another_are_no_key(self) -> None:
         day = DAY.replace("(at", "(a.at")

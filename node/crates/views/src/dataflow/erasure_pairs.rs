@@ -161,12 +161,26 @@ impl Tracer<'_> {
         }
         if let [(side, rows)] = &sides[..]
             && join.shows_pairs
-            && rows.flow != Flow::Retracted
-            && !is_optional(*side)
         {
-            add_equal_columns(join, *side, rows, &mut output);
+            if rows.flow != Flow::Retracted && !is_optional(*side) {
+                add_equal_columns(join, *side, rows, &mut output);
+            }
+            self.add_partners(id, join, *side, scope);
         }
         Ok(Some(output))
+    }
+
+    /// Records the [partners](super::erasure_partners) in a join of which one input loses rows.
+    fn add_partners(&mut self, id: NodeId, join: &Join, side: usize, scope: Option<Scope>) {
+        // With a horizon, final rows mention the key instead.
+        if self.is_bounded[id] {
+            return;
+        }
+        let input = (self.graph.nodes[id].inputs[side], join.inputs[side].width);
+        self.partners.pass(input, (id, side * join.inputs[0].width));
+        if let Some(scope) = scope.filter(|it| !it.unjoined.is_empty()) {
+            self.partners.add(id, &scope.columns);
+        }
     }
 
     /// Adds the tasks for one input of a join, and returns the trace of its rows.

@@ -19,6 +19,7 @@ use alluvium_core::meta::erasures::KeyColumns;
 
 use super::erasure_columns::{Flow, Trace, Value};
 use super::erasure_forms::{DOCUMENT_FORM, Form, SpelledPart, Widening};
+use super::erasure_partners::Partners;
 use super::erasure_plan::{ErasureEffect, ErasurePlan, Guard, Port, Remainder, Task};
 use super::erasure_unions::MIXES_ROWS;
 use super::graph::{Graph, NodeId, Operator};
@@ -51,6 +52,7 @@ pub(super) struct Tracer<'a> {
     pub unretracted: Remainder,
     /// True if a union gives rows back without a later guard, so that all must have been removed.
     pub needs_all_rows: bool,
+    pub partners: Partners,
     pub plan: ErasurePlan,
     /// The tasks that follow those of all nodes.
     pub last_tasks: Vec<Task>,
@@ -200,6 +202,7 @@ impl<'a> Tracer<'a> {
             uses_tags: false,
             unretracted: Remainder::Nothing,
             needs_all_rows: false,
+            partners: Partners::default(),
             plan: ErasurePlan::default(),
             last_tasks: Vec::new(),
         }
@@ -266,15 +269,22 @@ impl<'a> Tracer<'a> {
             return Err(MIXES_ROWS);
         }
         Ok(Some(match &node.operator {
-            Operator::Filter(_) | Operator::Gate(_) => input.clone(),
+            Operator::Filter(_) | Operator::Gate(_) => {
+                self.partners.pass((node.inputs[0], fields.len()), (id, 0));
+                input.clone()
+            }
             Operator::Project(columns) => {
                 let schema = &self.graph.nodes[node.inputs[0]].schema;
                 let output = input.with(columns.iter().zip(fields).map(|(it, field)| {
+                    if let Some(value) = self.partners.coalesced((node.inputs[0], input), &**it) {
+                        return value;
+                    }
                     let is_measurement = is_measurement(field.data_type());
                     input.listed_as_json(&**it, &mut self.plan.listings).unwrap_or_else(|| {
                         input.value_of(&**it, schema, is_measurement, &mut self.plan.forms)
                     })
                 }));
+                self.partners.project(node.inputs[0], id, columns);
                 self.plan.masks.extend(self.graph.masks((node.inputs[0], input), columns, &output));
                 output
             }
