@@ -38,7 +38,7 @@ class Erasure(FoldCase):
 
         _, notices = node.noticed(ERASE)
         self.assertIn('view "lifetime" loses the groups', notices)
-        self.assertIn('view "total" does not group by the columns', notices)
+        self.assertIn('view "total" does not group by each column', notices)
         self.assert_view(node, "lifetime", *OTHERS)
         self.assert_view(node, "items", (9, "bob", 1), (1, "bob", 1), (9, "cy", 1))
         self.assert_view(node, "total", (5, 2900))

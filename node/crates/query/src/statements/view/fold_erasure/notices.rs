@@ -26,7 +26,7 @@ impl Planner<'_> {
     pub(super) fn counting_notice(&self) -> String {
         let Planner { name, fold, .. } = *self;
         let mut notice = format!(
-            "view \"{name}\" does not group by the columns of the condition, so it keeps its \
+            "view \"{name}\" does not group by each column of the condition, so it keeps its \
              history and goes on counting the events that satisfy it; REBUILD VIEW {name} WITH \
              (accept_history_loss = true) gives up both"
         );
