@@ -18,6 +18,9 @@ pub const CORE: usize = 100;
 /// The load of a job that mostly waits. A pool runs one for every two cores, beside its other jobs.
 pub const IDLE: usize = 0;
 
+/// The load of a further idle job, once no other job waits that could share the machine with it.
+const SPARE_IDLE: usize = CORE / 2;
+
 /// The most cores that a pool fills. Beyond them, memory and the disk are the limit.
 const CORES_MAX: usize = 8;
 
@@ -82,6 +85,14 @@ impl Pool {
                     running.push(RunningJob::start(job, logs)?);
                 }
             }
+
+            // The remaining idle jobs take the room that the others have left.
+            let [idle, busy] = &mut queues;
+            if busy.peek().is_none_or(|job| self.capacity < job.load) {
+                while let Some(job) = idle.next_if(|_| self.has_spare_room(&running)) {
+                    running.push(RunningJob::start(Job { load: SPARE_IDLE, ..job }, logs)?);
+                }
+            }
             std::thread::sleep(POLL);
             let processes = usage::processes();
             for mut current in std::mem::take(&mut running) {
@@ -112,6 +123,11 @@ impl Pool {
         let loads = running.iter().map(|other| other.job.load).chain([job.load]);
         let idle = loads.clone().filter(|&load| load == IDLE).count();
         idle <= self.capacity / (2 * CORE) && loads.fold(0, usize::saturating_add) <= self.capacity
+    }
+
+    fn has_spare_room(&self, running: &[RunningJob]) -> bool {
+        let loads = running.iter().map(|other| other.job.load);
+        CORE < self.capacity && loads.fold(SPARE_IDLE, usize::saturating_add) <= self.capacity
     }
 }
 
@@ -190,6 +206,18 @@ mod tests {
         ];
         let report = run(&Scratch::new("idle")?, MINUTE, &scripts);
         assert_eq!((report.failures, report.times.len()), (vec![], 4));
+        Ok(())
+    }
+
+    #[test]
+    fn idle_jobs_share_the_room_that_the_others_have_left() -> Result<()> {
+        let scripts = [
+            (usize::MAX, "test -e a; test -e b"),
+            (IDLE, "touch a; until [ -e b ]; do sleep 0.1; done"),
+            (IDLE, "until [ -e a ]; do sleep 0.1; done; touch b"),
+        ];
+        let report = run(&Scratch::new("spare")?, MINUTE, &scripts);
+        assert_eq!((report.failures, report.times.len()), (vec![], 3));
         Ok(())
     }
 
