@@ -354,6 +354,31 @@ class ErasedTenants(FoldCase):
             rows = node.sql(f"SELECT t, id, cust, rid, rcust FROM {name}")
             self.assertCountEqual(rows, refunds + namesakes, name)
 
+    def test_a_full_join_that_merges_its_customers_loses_her_from_both_streams(self) -> None:
+        node = self.enterContext(Node(*FLAGS))
+        node.sql("CREATE STREAM idle (n INT)")
+        for stream in ("orders", "refunds"):
+            node.sql(
+                f"CREATE STREAM {stream} (tenant INT, cust TEXT, item INT)"
+                " WITH (partitions = 1, retention = '1 second')"
+            )
+        for name, own in {"merged": "", "apart": ", o.cust, r.cust AS rcust"}.items():
+            node.sql(
+                f"CREATE MATERIALIZED VIEW {name} AS SELECT coalesce(o.tenant, r.tenant) AS t,"
+                f" coalesce(o.cust, r.cust) AS c, r.item{own}"
+                " FROM orders o FULL JOIN refunds r ON o.tenant = r.tenant AND o.item = r.item"
+            )
+        node.sql("INSERT INTO orders VALUES (1, 'bob', 1), (1, 'ann', 4)")
+        node.sql("INSERT INTO refunds VALUES (1, 'ann', 1), (1, 'ann', 2), (2, 'ann', 3)")
+        until(partial(self.has_expired, node))
+        until(partial(self.assert_rows, node, "SELECT count(*) FROM refunds", (0,)))
+
+        _, notices = node.noticed("DELETE FROM orders WHERE tenant = 1 AND cust = 'ann'")
+        self.assertRegex(notices, '"merged" mixes .*refunds')
+        self.assert_rows(node, "SELECT * FROM merged", (1, "bob", None), (2, "ann", 3))
+        kept = [(1, "ann", 2), (1, "bob", 1), (2, "ann", 3)]
+        self.assert_rows(node, "SELECT t, c, item FROM apart", *kept)
+
     def test_the_tenant_of_one_event_and_the_customer_of_another_are_no_key(self) -> None:
         day = DAY.replace("(at", "(a.at")
         views = {
