@@ -308,14 +308,19 @@ class ErasedTenants(FoldCase):
         # An unmatched row of `fulls` has no tenant.
         self.assertEqual(re.findall(r'"(\w+)" keeps its values of cust', notices), ["fulls"])
 
-    def test_a_full_join_on_the_tenant_keeps_the_history_of_the_other_stream(self) -> None:
+    def start_with_streams(self, columns: str, *streams: str) -> Node:
+        """Starts a node with streams of the same columns, whose events expire after a second."""
         node = self.enterContext(Node(*FLAGS))
         node.sql("CREATE STREAM idle (n INT)")
-        for stream in ("orders", "refunds", "visits"):
+        for stream in streams:
             node.sql(
-                f"CREATE STREAM {stream} (tenant INT, id INT, cust TEXT, item INT)"
-                " WITH (partitions = 1, retention = '1 second')"
+                f"CREATE STREAM {stream} ({columns}) WITH (partitions = 1, retention = '1 second')"
             )
+        return node
+
+    def test_a_full_join_on_the_tenant_keeps_the_history_of_the_other_stream(self) -> None:
+        columns = "tenant INT, id INT, cust TEXT, item INT"
+        node = self.start_with_streams(columns, "orders", "refunds", "visits")
         joined = (
             "AS t, o.id, o.cust, r.id AS rid, r.cust AS rcust"
             " FROM orders o FULL JOIN refunds r ON o.tenant = r.tenant AND o.item = r.item"
@@ -355,13 +360,7 @@ class ErasedTenants(FoldCase):
             self.assertCountEqual(rows, refunds + namesakes, name)
 
     def test_a_full_join_that_merges_its_customers_loses_her_from_both_streams(self) -> None:
-        node = self.enterContext(Node(*FLAGS))
-        node.sql("CREATE STREAM idle (n INT)")
-        for stream in ("orders", "refunds"):
-            node.sql(
-                f"CREATE STREAM {stream} (tenant INT, cust TEXT, item INT)"
-                " WITH (partitions = 1, retention = '1 second')"
-            )
+        node = self.start_with_streams("tenant INT, cust TEXT, item INT", "orders", "refunds")
         for name, own in {"merged": "", "apart": ", o.cust, r.cust AS rcust"}.items():
             node.sql(
                 f"CREATE MATERIALIZED VIEW {name} AS SELECT coalesce(o.tenant, r.tenant) AS t,"
