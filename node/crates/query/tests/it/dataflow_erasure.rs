@@ -1,4 +1,4 @@
-//! Erases a key from views whose horizon has freed some of the rows that others have read. The
+//! Erases a key from views in which the rows of others depend on hers, mostly under a horizon. The
 //! events are random, and so are the sizes of slices.
 
 use std::collections::BTreeSet;
@@ -23,6 +23,8 @@ const HER: &str = "zoe-7f3c";
 const ERASED_AT: i64 = 5;
 const HORIZON: i64 = 3 * ERASED_AT - 4;
 const ROUNDS: i64 = 10;
+
+const WITH_HORIZON: &str = "lateness = '0', final_after = '4 seconds'";
 
 /// The time from which no row reads one that was freed at the erasure.
 const SETTLED: i64 = HORIZON + 8;
@@ -134,7 +136,9 @@ fn time_of(row: &str) -> i64 {
     field(row, 0).parse().unwrap()
 }
 
-async fn check(shape: &Shape, seed: u64) {
+/// Creates the view `v`, erases her from it, and goes on with further events. Returns the world,
+/// and the rows of the view before the erasure.
+async fn erase(query: &str, options: &str, seed: u64) -> (World, Vec<String>) {
     let mut rng = Rng::new(seed);
     let world = World::new();
     for name in ["a", "b"] {
@@ -142,9 +146,8 @@ async fn check(shape: &Shape, seed: u64) {
         let options = "partitions = 1, event_time = at";
         world.csv(&format!("CREATE STREAM {name} ({columns}) WITH ({options})")).await;
     }
-    let query = shape.query.replace('$', "");
+    let query = query.replace('$', "");
     let case = format!("seed {seed}: {query}");
-    let options = "lateness = '0', final_after = '4 seconds'";
     world.csv(&format!("CREATE MATERIALIZED VIEW v WITH ({options}) AS {query}")).await;
     for round in 0..ERASED_AT {
         append(&world, &mut rng, round).await;
@@ -169,11 +172,24 @@ async fn check(shape: &Shape, seed: u64) {
 
     // Later events retract only rows that the view has.
     world.host.restart_dataflows_with(|all| all);
-    let mut rows = shown(&world).await;
+    shown(&world).await;
     for round in ERASED_AT..ROUNDS {
         append(&world, &mut rng, round).await;
-        rows = shown(&world).await;
+        shown(&world).await;
     }
+    (world, before)
+}
+
+async fn sorted_rows(world: &World, query: &str) -> Vec<String> {
+    let mut rows = Vec::from_iter(world.rows(query).await.lines().map(String::from));
+    rows.sort();
+    rows
+}
+
+async fn check(shape: &Shape, seed: u64) {
+    let case = format!("seed {seed}: {}", shape.query);
+    let (world, before) = erase(&shape.query, WITH_HORIZON, seed).await;
+    let mut rows = shown(&world).await;
     let unpaired = format!(",,,{HER}");
     let finals = before.iter().filter(|row| time_of(row) < shape.final_before);
     for row in finals.filter(|row| field(row, 2) != HER && !row.ends_with(&unpaired)) {
@@ -183,10 +199,8 @@ async fn check(shape: &Shape, seed: u64) {
     // Compare the rows with those of the query.
     let counted = if shape.counts { HORIZON } else { -100 };
     let events = format!("(SELECT * FROM a WHERE who <> '{HER}' OR t < {counted})");
-    let expected = world.rows(&shape.query.replace("$a", &events)).await;
-    let mut expected = Vec::from_iter(expected.lines().map(String::from));
+    let mut expected = sorted_rows(&world, &shape.query.replace("$a", &events)).await;
     expected.retain(|row| field(row, 2) != HER);
-    expected.sort();
     if shape.has_ids {
         let ids =
             |all: &[String]| BTreeSet::from_iter(all.iter().map(|it| field(it, 1).to_owned()));
@@ -313,4 +327,78 @@ async fn rows_that_mention_her_pass_through_joins() {
     let by_mention = "x.p = CASE y.who WHEN 'x' THEN 'bob' ELSE 'cy' END";
     check_all(&[join("FULL", "x.k = y.k"), join("LEFT", "x.k = y.k"), join("LEFT", by_mention)])
         .await;
+}
+
+#[tokio::test]
+async fn an_outer_join_without_a_horizon_retracts_the_rows_that_cannot_match() {
+    let null_key = "nullif(x.id % 3, 0) = y.id % 3 AND x.t = y.t";
+    let null_span = "x.k = y.k AND y.t BETWEEN nullif(x.t, x.t / 2 * 2) AND x.t + 1";
+    let mut queries = Vec::new();
+    for on in [null_key, null_span] {
+        let matches = format!("EXISTS (SELECT 1 FROM b y WHERE {on})");
+        queries.extend([
+            format!("SELECT x.k, count(*), max(x.who) FROM $a x LEFT JOIN b y ON {on} GROUP BY 1"),
+            format!("SELECT coalesce(x.who, y.who), y.id FROM $a x FULL JOIN b y ON {on}"),
+            format!("SELECT x.k, count(DISTINCT x.who) FROM $a x WHERE NOT {matches} GROUP BY 1"),
+            format!("SELECT sum(x.id), min(x.who) FROM $a x WHERE x.k = 1 OR NOT {matches}"),
+        ]);
+    }
+    let others = format!("(SELECT * FROM a WHERE who <> '{HER}')");
+    for (seed, query) in (0..).zip(&queries) {
+        let (world, _) = erase(query, "dataflow = true", seed).await;
+        let expected = sorted_rows(&world, &query.replace("$a", &others)).await;
+        assert_eq!(shown(&world).await, expected, "seed {seed}: {query}");
+    }
+}
+
+/// Returns queries whose rows have an `id` and a `name`, and may mention her in `who` and `email`.
+fn mentioning_rows() -> [String; 4] {
+    let join = |kind: &str, left: &str| {
+        format!(
+            "SELECT y.at, y.id, y.who AS name, x.who, x.id AS email FROM {left} y {kind} JOIN $a x \
+             ON x.k = y.k \
+             AND x.at BETWEEN y.at + INTERVAL '1 second' AND y.at + INTERVAL '2 seconds'"
+        )
+    };
+    let lagged = format!("SELECT at, id, who AS name, p AS who, k AS email FROM {WITH_PREVIOUS}");
+    [join("LEFT", "b"), join("LEFT", "$a"), join("FULL", "b"), lagged]
+}
+
+/// Checks that erasing from the groups of some rows gives the groups of the erased rows. `read`
+/// is applied to both.
+async fn check_groups(rows: &str, grouping: &str, read: &str) {
+    for seed in 0..3 {
+        let query = grouping.replace('#', &format!("({rows})"));
+        let (grouped, _) = erase(&query, WITH_HORIZON, seed).await;
+        let (plain, _) = erase(rows, WITH_HORIZON, seed).await;
+        let groups = format!("({})", grouping.replace('#', "v"));
+        let expected = sorted_rows(&plain, &read.replace('#', &groups)).await;
+        let found = sorted_rows(&grouped, &read.replace('#', "v")).await;
+        assert_eq!(found, expected, "seed {seed}: {query}");
+    }
+}
+
+#[tokio::test]
+async fn a_group_that_mentions_her_joins_the_group_with_a_null() {
+    let grouping = "SELECT name, who, count(*) AS n, sum(id) AS s, count(DISTINCT id % 7) AS d, \
+        min(id) AS i, median(id) AS m, max(email) AS e, max(who) AS w FROM # r GROUP BY 1, 2";
+    for rows in mentioning_rows() {
+        check_groups(&rows, grouping, "SELECT * FROM # g").await;
+        check_groups(&rows, "SELECT DISTINCT name, who FROM # r", "SELECT * FROM # g").await;
+    }
+
+    // The other groups lose her as a value.
+    let [_, own_stream, ..] = mentioning_rows();
+    let grouping = "SELECT who, max(name) AS m, count(DISTINCT name) AS n FROM # r GROUP BY 1";
+    check_groups(&own_stream, grouping, "SELECT * FROM # g").await;
+}
+
+#[tokio::test]
+async fn a_window_that_mentions_her_keeps_its_totals() {
+    let grouping = "SELECT tumble(at, INTERVAL '5 seconds') AS w, name, who, count(*) AS n, \
+        sum(id) AS s, max(email) AS e, max(who) AS m FROM # r GROUP BY 1, 2, 3";
+    let read = "SELECT w, name, who, sum(n), sum(s), max(e), max(m) FROM # g GROUP BY 1, 2, 3";
+    for rows in mentioning_rows().iter().filter(|rows| !rows.contains("FULL")) {
+        check_groups(rows, grouping, read).await;
+    }
 }

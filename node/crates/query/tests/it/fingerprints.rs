@@ -65,7 +65,10 @@ async fn fingerprints_keep_their_values() {
     let lines = cases.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     for (number, line) in lines.enumerate() {
         let Some((expected, case)) = line.split_once(" | ") else {
-            world.csv(line).await;
+            match line.strip_prefix("cluster version ") {
+                Some(version) => *world.host.older_version.lock() = version.parse().ok(),
+                None => drop(world.csv(line).await),
+            }
             continue;
         };
         let name = match case.strip_prefix("TABLE ") {

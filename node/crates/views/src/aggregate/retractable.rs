@@ -146,8 +146,9 @@ impl<'a> Totals<'a> {
         Ok(())
     }
 
-    /// Adds each total of `other` to that in its slot. They must not be those of a model.
-    pub fn merge(&mut self, other: &Totals<'_>, slots: &[u32]) {
+    /// Adds each total of `other` to that in its slot.
+    pub fn merge(&mut self, other: &Totals<'_>, slots: &[u32]) -> Result<(), StateError> {
+        let trainer = trainer_of(self.call);
         for (added, slot) in other.cells.iter().zip(slots) {
             let cell = &mut self.cells[*slot as usize];
             cell.count += added.count;
@@ -157,7 +158,13 @@ impl<'a> Totals<'a> {
             for (count, added) in cell.specials.iter_mut().zip(added.specials) {
                 *count += added;
             }
+            if let Some(trainer) = trainer {
+                let mut sums = Vec::new();
+                added.training.put(&mut sums);
+                cell.training.merge(trainer, &mut Reader::new(&sums, WHAT))?;
+            }
         }
+        Ok(())
     }
 
     /// Returns the slot and the label of each class of a model.

@@ -39,6 +39,9 @@ use crate::fold::Evaluate;
 /// The length of an encoded span.
 pub(super) const SPAN_BYTES: usize = 17;
 
+/// Takes the place of the span in the entry of a row that has none. It sorts after all classes.
+pub(super) const NO_SPAN: [u8; SPAN_BYTES] = [u8::MAX; SPAN_BYTES];
+
 const SIGN: u64 = 1 << 63;
 
 /// The expressions that give the rows of one input their spans.

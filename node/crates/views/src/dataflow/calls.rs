@@ -90,6 +90,8 @@ pub(super) enum Edit {
     /// The rows retract or replace values that it has stored. A folded state becomes empty, and a
     /// classifier loses their classes.
     Remove,
+    /// Each row stands for a whole group, which had this inline state. Stored values do not change.
+    Merge(Vec<Vec<u8>>),
 }
 
 /// The changes of one step, with a slot for each group that they touch.
@@ -205,6 +207,15 @@ impl Call {
         }
     }
 
+    /// Returns true if the call has values in a map of its own.
+    pub(super) fn stores_values(&self) -> bool {
+        match self.method {
+            Method::Totals => self.call.distinct,
+            Method::Folded => false,
+            Method::First { .. } | Method::Recomputed => true,
+        }
+    }
+
     /// Returns true if the state cannot follow a retraction.
     pub(super) fn forgets(&self) -> bool {
         matches!(self.method, Method::Folded | Method::First { forgets: true, .. })
@@ -242,21 +253,21 @@ impl Call {
         let arguments = &grouped.input.rows.columns()[self.arguments.clone()];
         let mut rows = self.counted(grouped.input, arguments);
         let empties = self.method == Method::Folded && matches!(edit, Some(Edit::Remove));
+        let stores_values = self.stores_values();
         match edit {
+            Some(Edit::Merge(states)) if !stores_values => {
+                let mut partials = Vec::from_iter(states.iter().map(Vec::as_slice));
+                return self.merge(&grouped.slots, &mut partials, stored_states, new_states);
+            }
             Some(Edit::Add(is_added)) => rows.retain(|(row, _)| is_added[*row as usize]),
             Some(Edit::Remove) if !empties => {}
-            Some(Edit::Keep | Edit::Remove) => rows.clear(),
+            Some(Edit::Keep | Edit::Remove | Edit::Merge(_)) => rows.clear(),
             // Only an erasure retracts from such a call, which then goes on counting the row.
             None if self.forgets() => rows.retain(|(_, weight)| 0 < *weight),
             None => {}
         }
 
         // Store the values if the method needs them. `rows` then holds Δdistinct.
-        let stores_values = match self.method {
-            Method::Totals => self.call.distinct,
-            Method::Folded => false,
-            Method::First { .. } | Method::Recomputed => true,
-        };
         if stores_values {
             rows = self.store(grouped, arguments, &rows, space)?;
         }
@@ -355,7 +366,7 @@ impl Call {
     ) -> Result<Results, StepError> {
         if self.method == Method::Totals {
             let mut totals = Totals::read(&self.call, stored_states)?;
-            totals.merge(&Totals::read(&self.call, partials)?, slots);
+            totals.merge(&Totals::read(&self.call, partials)?, slots)?;
             totals.write(new_states);
             return results_of(totals);
         }
@@ -364,7 +375,7 @@ impl Call {
         for (slot, bytes) in (0..).zip(stored_states).filter(|(_, bytes)| !bytes.is_empty()) {
             states.merge(slot, bytes)?;
         }
-        for (slot, bytes) in slots.iter().zip(partials) {
+        for (slot, bytes) in slots.iter().zip(partials).filter(|(_, bytes)| !bytes.is_empty()) {
             states.merge(*slot, bytes)?;
         }
         for (slot, bytes) in (0..).zip(new_states) {

@@ -5,7 +5,7 @@
 
 use std::ops::{ControlFlow, Range};
 
-use super::band::{SPAN_BYTES, Span, Spans, Verdict, Wanted};
+use super::band::{NO_SPAN, SPAN_BYTES, Span, Spans, Verdict, Wanted};
 use super::codec::{EncodedRows, SortedChanges};
 use super::state::{Copies, Cursor, ENTRY_OVERHEAD, Space, StorageError};
 
@@ -21,6 +21,8 @@ pub(super) struct ChangedRows {
     pub runs: Vec<Range<usize>>,
     /// Only a band join has them.
     pub spans: Option<Spans>,
+    /// True if the rows that cannot match are stored too.
+    pub are_all_stored: bool,
 }
 
 /// The part of the candidates that one read returns. It has at least one, if there is any.
@@ -69,10 +71,11 @@ pub(super) struct PairBatch {
     pub taken: usize,
 }
 
-/// Returns the key of a row's entry. The span follows the join key, which has `key_bytes`.
-fn entry_key(encoded: &[u8], key_bytes: usize, span: Option<Span>) -> Vec<u8> {
-    let Some(span) = span else { return encoded.to_vec() };
-    [&encoded[..key_bytes], &span.encode(), &encoded[key_bytes..]].concat()
+/// Returns the key of a row's entry in a band join. The span follows the join key, which has
+/// `key_bytes`.
+fn banded_key(encoded: &[u8], key_bytes: usize, span: Option<Span>) -> Vec<u8> {
+    let span = span.map_or(NO_SPAN.to_vec(), Span::encode);
+    [&encoded[..key_bytes], &span, &encoded[key_bytes..]].concat()
 }
 
 impl ChangedRows {
@@ -81,19 +84,30 @@ impl ChangedRows {
         self.spans.as_ref()?.of_rows[row]
     }
 
-    /// Returns the rows that can match, each with the key of its entry.
+    /// Returns the rows that are stored, each with the key of its entry.
     pub fn entry_keys(&self) -> impl Iterator<Item = (usize, Vec<u8>)> {
-        let rows = self.runs.iter().flat_map(Range::clone);
-        rows.filter(|row| self.spans.is_none() || self.span(*row).is_some()).map(|row| {
-            (row, entry_key(self.sorted.bytes(row), self.keys.get(row).len(), self.span(row)))
+        self.stored_rows().into_iter().map(|row| {
+            let encoded = self.sorted.bytes(row);
+            match self.spans {
+                Some(_) => (row, banded_key(encoded, self.keys.get(row).len(), self.span(row))),
+                None => (row, encoded.to_vec()),
+            }
         })
+    }
+
+    fn stored_rows(&self) -> Vec<usize> {
+        if self.are_all_stored {
+            return (0..self.sorted.changes.len()).collect();
+        }
+        let rows = self.runs.iter().flat_map(Range::clone);
+        rows.filter(|row| self.spans.is_none() || self.span(*row).is_some()).collect()
     }
 }
 
 impl StoredRow {
     pub fn into_entry_key(self) -> Vec<u8> {
         match self.span {
-            Some(_) => entry_key(&self.encoded, self.key_bytes, self.span),
+            Some(_) => banded_key(&self.encoded, self.key_bytes, self.span),
             None => self.encoded,
         }
     }
@@ -194,6 +208,9 @@ impl Candidates {
         let mut seek = Some(first.as_slice().max(extent.first_key).to_vec());
         while let Some(from) = seek.take() {
             cursor.scan_from(key, &from, &mut |entry, value| {
+                if entry[key.len()..].starts_with(&NO_SPAN) {
+                    return ControlFlow::Break(());
+                }
                 let Some(span) = Span::decode(&entry[key.len()..]) else {
                     is_malformed = true;
                     return ControlFlow::Break(());

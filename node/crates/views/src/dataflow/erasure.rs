@@ -23,6 +23,7 @@ use super::codec::RowCodec;
 use super::context::{Context, Limits, StepError};
 use super::deferred::Deferred;
 use super::erasure_frames::Edge;
+use super::erasure_groups::Regrouping;
 use super::erasure_keys::{HashKey, Keys, retracted};
 use super::erasure_mentions::Mention;
 use super::erasure_plan::{Action, ErasurePlan, Guard, Port, Task};
@@ -267,6 +268,7 @@ impl<'a> Slice<'a> {
                 })
             }
             Task::Values { node, call, action } => self.values(*node, *call, action),
+            Task::Regroup(regrouping) => self.regroup(regrouping),
             Task::ClearTally(node) => {
                 let mut tally = space_of(self.graph, task, self.stored);
                 self.entries.drain(..).for_each(|(key, _)| tally.replace(key, Copies::default()));
@@ -429,6 +431,20 @@ impl<'a> Slice<'a> {
         self.progress.quarantined += context.quarantined.values().sum::<i64>();
         self.finish(node, spaces);
         Ok(Found::At(Port::Output(node), changes))
+    }
+
+    fn regroup(&mut self, regrouping: &Regrouping) -> Result<Found, StepError> {
+        let node = regrouping.node;
+        let group = group_at(self.graph, node);
+        let input = &self.graph.nodes[self.graph.nodes[node].inputs[0]].schema;
+        let spaces = (0..group.spaces()).map(|part| Space::new(self.stored, node as u16, part));
+        let mut spaces = Vec::from_iter(spaces);
+        let mut context = Context::new(self.limits);
+        let (changes, quarantined) =
+            regrouping.run((group, input), self.keys, &self.entries, &mut spaces, &mut context)?;
+        self.progress.quarantined += context.quarantined.values().sum::<i64>() - quarantined;
+        self.finish(node, spaces);
+        Ok(changes.map_or(Found::Nothing, |changes| Found::At(Port::Output(node), changes)))
     }
 
     fn replay(&mut self, route: &Route, cursor: &mut ErasureCursor) -> Result<Found, StepError> {
@@ -607,6 +623,7 @@ fn space_of<'a>(graph: &Graph, task: &Task, stored: &'a dyn Stored) -> Space<'a>
         Task::Site { node, input, .. } | Task::Rows { node, input } => (*node, *input as u16),
         Task::Outlet { outlet, part, .. } => (graph.expiry.outlets[*outlet].node, *part as u16),
         Task::Values { node, call, .. } => (*node, group_at(graph, *node).part_of(*call)),
+        Task::Regroup(regrouping) => (regrouping.node, regrouping.part()),
         Task::Rebuild(route) | Task::Restore(route) => (route.origin, route.part),
         Task::Seal { node, action: Some(_), .. } => (*node, 0),
         Task::Seal { node, action: None, .. } => (*node, SUBTOTALS_PART),

@@ -75,6 +75,7 @@ impl ErasurePlan {
                     actions.extend(action);
                     mentions.extend(own);
                 }
+                Task::Regroup(regrouping) => mentions.extend(&regrouping.mentions),
                 Task::Rows { .. } | Task::Rebuild(_) | Task::Restore(_) | Task::ClearTally(_) => {}
             }
         }

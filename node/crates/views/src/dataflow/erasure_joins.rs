@@ -15,7 +15,7 @@ use super::join::{Join, UnpairedChange};
 use super::state::{Copies, Space};
 
 impl Join {
-    /// Returns the rows of an input that cannot match, and are therefore not stored.
+    /// Returns the rows of an input that are not stored, because they cannot match.
     pub(super) fn unstored(&self, side: usize, rows: &Changes) -> Result<Changes, ArrowError> {
         let changed = self.changed_rows(side, rows)?;
         let stored = BTreeSet::from_iter(changed.entry_keys().map(|(row, _)| row));

@@ -5,7 +5,7 @@
 //! the key and for all else of the same [`Origin`]. Open rows have followed the retractions by
 //! then, so no later change refers to a row that was blanked.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::{Array, ArrayRef, BooleanArray};
 use arrow::compute::{nullif, or};
@@ -84,6 +84,12 @@ impl Mention {
     /// Returns the copies of the key, and those that the items of lists give.
     pub fn copies(&self) -> impl Iterator<Item = &KeyCopy> {
         self.keys.iter().chain(self.listed.iter().map(|listed| &listed.key))
+    }
+
+    /// Returns true if a blanked row has nothing left of a full join in these leading columns.
+    pub fn has_emptied(&self, columns: &[ArrayRef], row: usize) -> bool {
+        let mut pair = self.pair.iter().filter_map(|column| columns.get(*column)).peekable();
+        pair.peek().is_some() && pair.all(|column| column.is_null(row))
     }
 }
 
@@ -179,6 +185,19 @@ impl Trace {
         Ok(mentions)
     }
 
+    /// Returns the origins that mention a whole key, and for each whether it does so in all rows
+    /// that it has brought of the erased events.
+    pub fn whole_origins(&self, listings: &[Listing]) -> BTreeMap<Origin, bool> {
+        let revealing = self.columns.iter().filter(|value| value.reveals());
+        let whole = revealing.filter_map(|value| {
+            let origin = value.origin()?;
+            let alone = self.of_origin(origin, listings);
+            let is_total = alone.finder().is_some_and(|finder| finder.is_total);
+            alone.partial_key().is_none().then_some((origin, is_total))
+        });
+        whole.collect()
+    }
+
     /// Returns the parts that the unmatched rows of a full join have without the others.
     pub fn unmatched_parts(&self, plan: &ErasurePlan) -> Vec<usize> {
         let origins = BTreeSet::from_iter(self.columns.iter().filter_map(|value| value.origin()));
@@ -272,8 +291,7 @@ impl Keys {
             let found = self.remove_mention(mention, stored.rows.columns(), &mut columns)?;
             for row in found.values().set_indices_u32() {
                 changed.insert(row);
-                let is_null = |column: &usize| columns[*column].is_null(row as usize);
-                if !mention.pair.is_empty() && mention.pair.iter().all(is_null) {
+                if mention.has_emptied(&columns, row as usize) {
                     emptied.insert(row);
                 }
             }

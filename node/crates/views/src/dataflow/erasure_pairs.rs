@@ -93,6 +93,10 @@ impl Tracer<'_> {
         let is_apart =
             has_both && join_key(&sides[0]).is_some_and(|key| Some(key) == join_key(&sides[1]));
 
+        if join.is_full() && has_both && !is_apart {
+            self.plan.crossed_joins.insert(id);
+        }
+
         // A row of the other input must outlast a pair that can no longer be retracted.
         let is_optional = |side: usize| join.inputs[1 - side].unpaired != UnpairedRows::Never;
         let scope = Scope::of(join, &sides);
@@ -161,26 +165,12 @@ impl Tracer<'_> {
         }
         if let [(side, rows)] = &sides[..]
             && join.shows_pairs
+            && rows.flow != Flow::Retracted
+            && !is_optional(*side)
         {
-            if rows.flow != Flow::Retracted && !is_optional(*side) {
-                add_equal_columns(join, *side, rows, &mut output);
-            }
-            self.add_partners(id, join, *side, scope);
+            add_equal_columns(join, *side, rows, &mut output);
         }
         Ok(Some(output))
-    }
-
-    /// Records the [partners](super::erasure_partners) in a join of which one input loses rows.
-    fn add_partners(&mut self, id: NodeId, join: &Join, side: usize, scope: Option<Scope>) {
-        // With a horizon, final rows mention the key instead.
-        if self.is_bounded[id] {
-            return;
-        }
-        let input = (self.graph.nodes[id].inputs[side], join.inputs[side].width);
-        self.partners.pass(input, (id, side * join.inputs[0].width));
-        if let Some(scope) = scope.filter(|it| !it.unjoined.is_empty()) {
-            self.partners.add(id, &scope.columns);
-        }
     }
 
     /// Adds the tasks for one input of a join, and returns the trace of its rows.
@@ -204,11 +194,11 @@ impl Tracer<'_> {
         let can_retract = !has_degrees || uses_degrees || trace.finder().is_none();
         let Some(mut rows) = self.site(id, side, trace, can_retract)? else { return Ok(None) };
 
-        // A row with a null in its join key or span is not stored, but may be shown unpaired. An
+        // Some joins show a row with a null in its join key or span, but do not store it. An
         // erased key has no null.
         let is_key = |it: &usize| matches!(rows.columns[*it], Value::Key { is_total: true, .. });
         let is_stored = join.bands.is_none() && input.key_columns().iter().all(is_key);
-        if !is_stored && matches!(input.unpaired, UnpairedRows::Unmatched | UnpairedRows::Marked) {
+        if !is_stored && join.shows_unstored(side) {
             rows.flow = Flow::Stored;
             self.unretracted = self.unretracted.max(Remainder::Exceptions);
         }

@@ -1,56 +1,74 @@
-//! Follows the columns that an outer join has matched with a part of the key.
+//! Follows the key through the `coalesce` of columns that a join has matched.
 //!
-//! In `orders o FULL JOIN refunds r ON o.tenant = r.tenant`, `r.tenant` is the *partner* of
-//! `o.tenant`: in each row that has an order, it is null or equal. The `coalesce` of both therefore
-//! gives the tenant of every order. A row without an order may show the same tenant, but it lacks
-//! the parts on which the inputs are not joined, so no search finds it.
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
+//! In `orders o LEFT JOIN refunds r ON o.tenant = r.tenant`, `r.tenant` is a *partner* of
+//! `o.tenant`: in each row, it is null or equal to that. The `coalesce` of a column and its
+//! partners is therefore the column itself. A full join gives no partners.
 
 use super::erasure_columns::{Trace, Value};
-use super::graph::NodeId;
+use super::graph::{Graph, NodeId, Operator};
+use super::join::{Join, UnpairedRows};
 use crate::fold::Evaluate;
 
-/// The columns of each node that are partners, with the value of the column that they match.
-#[derive(Default)]
-pub(super) struct Partners(BTreeMap<(NodeId, usize), Value>);
-
-impl Partners {
-    pub fn add(&mut self, node: NodeId, columns: &[(usize, Value)]) {
-        self.0.extend(columns.iter().map(|(column, value)| ((node, *column), *value)));
-    }
-
-    /// Passes on the partners in the first `width` columns of `input`, which `node` shows from its
-    /// column `start` on.
-    pub fn pass(&mut self, (input, width): (NodeId, usize), (node, start): (NodeId, usize)) {
-        let partners = self.0.range((input, 0)..(input, width));
-        let moved = Vec::from_iter(partners.map(|((_, column), value)| (start + column, *value)));
-        self.add(node, &moved);
-    }
-
-    /// Passes on the partners that a projection copies.
-    pub fn project(&mut self, input: NodeId, node: NodeId, columns: &[Arc<dyn Evaluate>]) {
-        let mut copies = Vec::new();
-        for ((_, column), value) in self.0.range((input, 0)..(input + 1, 0)) {
-            let is_copy = |it: &usize| columns[*it].is_trivial() && columns[*it].reads(*column);
-            copies.extend((0..columns.len()).filter(is_copy).map(|output| (output, *value)));
-        }
-        self.add(node, &copies);
-    }
-
-    /// Returns the value of an expression over the rows of `input`, if it is the `coalesce` of a
-    /// part of the key and its partners.
-    pub fn coalesced(
+impl Graph {
+    /// Returns the value of an expression over the `rows` of a node, if it is the `coalesce` of a
+    /// column and its partners.
+    pub(super) fn coalesced(
         &self,
-        (input, rows): (NodeId, &Trace),
+        (node, rows): (NodeId, &Trace),
         expression: &dyn Evaluate,
     ) -> Option<Value> {
         let choices = expression.choices().filter(|_| expression.is_coalesce())?;
-        let partner = |column: &usize| self.0.get(&(input, *column)).copied();
-        let key = choices.iter().find_map(partner)?;
-        let is_key = |column: &usize| rows.columns[*column] == key;
-        let has_no_other = choices.iter().all(|it| is_key(it) || partner(it) == Some(key));
-        (has_no_other && choices.iter().any(is_key)).then_some(key)
+        let decides = |own: &&usize| choices.iter().all(|it| self.is_partner(node, *it, **own));
+        let deciding = choices.iter().filter(decides).map(|column| rows.columns[*column]);
+
+        // After an inner join, each of the columns decides. The trace may know only some of them.
+        let (revealing, others): (Vec<Value>, Vec<Value>) = deciding.partition(|it| it.reveals());
+        let values = if revealing.is_empty() { others } else { revealing };
+        values.first().copied().filter(|first| values.iter().all(|it| it == first))
+    }
+
+    /// Returns true if `column` is null or equal to `other` in each row of a node.
+    fn is_partner(&self, id: NodeId, column: usize, other: usize) -> bool {
+        let node = &self.nodes[id];
+        match &node.operator {
+            _ if column == other => true,
+            Operator::Filter(_) => self.is_partner(node.inputs[0], column, other),
+            Operator::Project(values) => {
+                let width = self.nodes[node.inputs[0]].schema.fields().len();
+                let copied = |output: usize| {
+                    (0..width).find(|it| values[output].is_trivial() && values[output].reads(*it))
+                };
+                let copies = copied(column).zip(copied(other));
+                copies.is_some_and(|(own, other)| self.is_partner(node.inputs[0], own, other))
+            }
+            Operator::Join(join) if join.shows_pairs => {
+                self.is_joined_partner((join, &node.inputs), column, other)
+            }
+            _ => false,
+        }
+    }
+
+    fn is_joined_partner(
+        &self,
+        (join, inputs): (&Join, &[NodeId]),
+        column: usize,
+        other: usize,
+    ) -> bool {
+        let place = |column: usize| match column.checked_sub(join.inputs[0].width) {
+            Some(right) => (1, right),
+            None => (0, column),
+        };
+        let ((side, column), (other_side, other)) = (place(column), place(other));
+        if side == other_side {
+            return self.is_partner(inputs[side], column, other);
+        }
+
+        // An input that is shown only in pairs has the join key of the other.
+        let keys = join.inputs[side].key_columns();
+        join.inputs[side].unpaired == UnpairedRows::Never
+            && keys.into_iter().zip(join.inputs[other_side].key_columns()).any(|(key, equal)| {
+                self.is_partner(inputs[side], column, key)
+                    && self.is_partner(inputs[other_side], equal, other)
+            })
     }
 }

@@ -7,6 +7,7 @@ use arrow::array::ArrayRef;
 
 use super::erasure_finders::{Finder, KeyCopy};
 use super::erasure_forms::{DOCUMENT_FORM, Forms, Widening};
+use super::erasure_groups::Regrouping;
 use super::erasure_keys::{HashKey, Keys};
 use super::erasure_listings::Listing;
 use super::erasure_masks::Mask;
@@ -45,6 +46,8 @@ pub struct ErasurePlan {
     pub(super) defaults: Vec<(usize, usize, ArrayRef)>,
     /// The outer joins that retract rows whose matches may be freed.
     pub(super) outer_joins: BTreeSet<NodeId>,
+    /// The full joins of which both inputs lose rows, and that are not on the whole key.
+    pub(super) crossed_joins: BTreeSet<NodeId>,
 }
 
 /// A way in which an erasure changes a view, or leaves it as it is.
@@ -109,6 +112,8 @@ pub(super) enum Task {
     Outlet { outlet: usize, part: SchedulePart, action: Action },
     /// Changes the values that one aggregate has stored, in all groups.
     Values { node: NodeId, call: usize, action: Action },
+    /// Takes an erased key out of the keys of groups that only mention it.
+    Regroup(Regrouping),
     /// Fills an operator that was cleared.
     Rebuild(Route),
     /// Gives a union the rows of an input again, as far as the guards admit them.

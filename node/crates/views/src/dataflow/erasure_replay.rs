@@ -77,7 +77,7 @@ pub(super) fn supply(graph: &Graph, node: NodeId, input: usize) -> Option<Supply
                     if side.unpaired != UnpairedRows::Never {
                         supply.routes.push(Route { part, is_unpaired: true, ..route.clone() });
                     }
-                    if matches!(side.unpaired, UnpairedRows::Unmatched | UnpairedRows::Marked) {
+                    if join.shows_unstored(part.into()) {
                         supply.unstored.push((origin, part.into()));
                         supply.passed.extend(path.clone());
                     }

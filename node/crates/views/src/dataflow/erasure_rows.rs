@@ -35,6 +35,15 @@ impl Graph {
         })
     }
 
+    /// Returns true if some join shows rows that it does not store, and so cannot retract.
+    #[must_use]
+    pub fn shows_unstored_rows(&self) -> bool {
+        self.nodes.iter().any(|node| match &node.operator {
+            Operator::Join(join) => (0..2).any(|side| join.shows_unstored(side)),
+            _ => false,
+        })
+    }
+
     /// Returns the hashes of the rows that some events have given, by the number of their source.
     ///
     /// # Errors

@@ -175,9 +175,14 @@ impl Tracer<'_> {
     }
 
     pub(super) fn group(&mut self, id: NodeId, group: &Group, input: &Trace) -> Traced {
-        // A group takes every key for that of its row, except for those in sketches that it merges.
         let merges = group.calls.iter().filter(|call| call.merged_sketches(input).is_some());
         let sketches = Vec::from_iter(merges.map(|call| call.arguments.start));
+        let origins = input.of(0..group.key_count()).whole_origins(&self.plan.listings);
+        if input.flow == Flow::Stored && !origins.is_empty() && sketches.is_empty() {
+            return self.regroup(id, group, input, &origins);
+        }
+
+        // A group takes every key for that of its row, except for those in sketches that it merges.
         let mut rest = input.clone();
         for column in &sketches {
             rest.columns[*column] = Value::Other;
@@ -229,7 +234,7 @@ impl Tracer<'_> {
     }
 
     /// Adds a task for each aggregate that has the key among its values, and returns its finder.
-    fn values(
+    pub(super) fn values(
         &mut self,
         node: NodeId,
         group: &Group,

@@ -19,7 +19,6 @@ use alluvium_core::meta::erasures::KeyColumns;
 
 use super::erasure_columns::{Flow, Trace, Value};
 use super::erasure_forms::{DOCUMENT_FORM, Form, SpelledPart, Widening};
-use super::erasure_partners::Partners;
 use super::erasure_plan::{ErasureEffect, ErasurePlan, Guard, Port, Remainder, Task};
 use super::erasure_unions::MIXES_ROWS;
 use super::graph::{Graph, NodeId, Operator};
@@ -52,7 +51,6 @@ pub(super) struct Tracer<'a> {
     pub unretracted: Remainder,
     /// True if a union gives rows back without a later guard, so that all must have been removed.
     pub needs_all_rows: bool,
-    pub partners: Partners,
     pub plan: ErasurePlan,
     /// The tasks that follow those of all nodes.
     pub last_tasks: Vec<Task>,
@@ -163,7 +161,7 @@ impl Graph {
         for (id, node) in self.nodes.iter().enumerate() {
             let inputs = || node.inputs.iter().map(|input| &reaching[*input]);
             let mixes = match &node.operator {
-                Operator::Join(join) => join.is_full(),
+                Operator::Join(join) => join.is_full() && !join.stores_all,
                 operator => matches!(operator, Operator::Union),
             };
             if mixes && inputs().any(|it| has_erased(&it)) {
@@ -174,7 +172,9 @@ impl Graph {
                 Operator::TemporalJoin(_) | Operator::Timer(_) => reaching[node.inputs[0]].clone(),
                 Operator::Upsert(_) => BTreeSet::new(),
                 // An outer join does not retract the rows that it has not stored.
-                Operator::Join(join) if !join.keeps_append_only() && !is_bounded[id] => {
+                Operator::Join(join)
+                    if (0..2).any(|side| join.shows_unstored(side)) && !is_bounded[id] =>
+                {
                     inputs().filter(has_erased).flatten().copied().collect()
                 }
                 _ if node.has_state() && !is_bounded[id] => BTreeSet::new(),
@@ -183,6 +183,21 @@ impl Graph {
             reaching.push(own);
         }
         united
+    }
+
+    /// Returns true if a plan takes rows from an input of a full join that reads none of `sources`,
+    /// although they may have matched the rows of other keys.
+    #[must_use]
+    pub fn unmatches_others(&self, plan: &ErasurePlan, sources: &KeyColumns) -> bool {
+        let mut has_source: Vec<bool> = Vec::with_capacity(self.nodes.len());
+        for node in &self.nodes {
+            has_source.push(match node.operator {
+                Operator::Source(source) => sources.contains_key(&(source as u16)),
+                _ => node.inputs.iter().any(|input| has_source[*input]),
+            });
+        }
+        let mut inputs = plan.crossed_joins.iter().flat_map(|join| &self.nodes[*join].inputs);
+        inputs.any(|input| !has_source[*input])
     }
 
     /// Returns false if an old event may no longer meet the row of a table that it met at first.
@@ -202,7 +217,6 @@ impl<'a> Tracer<'a> {
             uses_tags: false,
             unretracted: Remainder::Nothing,
             needs_all_rows: false,
-            partners: Partners::default(),
             plan: ErasurePlan::default(),
             last_tasks: Vec::new(),
         }
@@ -269,14 +283,11 @@ impl<'a> Tracer<'a> {
             return Err(MIXES_ROWS);
         }
         Ok(Some(match &node.operator {
-            Operator::Filter(_) | Operator::Gate(_) => {
-                self.partners.pass((node.inputs[0], fields.len()), (id, 0));
-                input.clone()
-            }
+            Operator::Filter(_) | Operator::Gate(_) => input.clone(),
             Operator::Project(columns) => {
                 let schema = &self.graph.nodes[node.inputs[0]].schema;
                 let output = input.with(columns.iter().zip(fields).map(|(it, field)| {
-                    if let Some(value) = self.partners.coalesced((node.inputs[0], input), &**it) {
+                    if let Some(value) = self.graph.coalesced((node.inputs[0], input), &**it) {
                         return value;
                     }
                     let is_measurement = is_measurement(field.data_type());
@@ -284,7 +295,6 @@ impl<'a> Tracer<'a> {
                         input.value_of(&**it, schema, is_measurement, &mut self.plan.forms)
                     })
                 }));
-                self.partners.project(node.inputs[0], id, columns);
                 self.plan.masks.extend(self.graph.masks((node.inputs[0], input), columns, &output));
                 output
             }

@@ -31,6 +31,11 @@ impl Call {
         has_values && self.call.input == AggregateMode::Values
     }
 
+    /// Returns true if the result may have values of the kept arguments, and is no mere count.
+    pub(super) fn shows_values(&self) -> bool {
+        self.method != Method::Totals || self.has_classes()
+    }
+
     /// Returns what the result has of an erased key.
     pub(super) fn result_of(&self, input: &Trace) -> Value {
         use Aggregate::{ArgMax, ArgMin, First, FrequentItems, Last, Max, Min, Model};
@@ -107,7 +112,10 @@ impl Call {
 
     /// Consumes the state of each group, if the call keeps that in the group's entry. Returns the
     /// states if they are folded.
-    fn take_inline(&self, stored: &mut [&[u8]]) -> Result<Option<Box<dyn States>>, StepError> {
+    pub(super) fn take_inline(
+        &self,
+        stored: &mut [&[u8]],
+    ) -> Result<Option<Box<dyn States>>, StepError> {
         if self.method == Method::Totals {
             Totals::read(&self.call, stored)?;
         }
@@ -185,7 +193,7 @@ impl Group {
     }
 
     /// Returns the inline states of each entry, from that of one call on.
-    fn inline_from<'a>(
+    pub(super) fn inline_from<'a>(
         &self,
         call: usize,
         entries: &'a [Entry],
@@ -199,7 +207,7 @@ impl Group {
     }
 }
 
-fn malformed() -> StorageError {
+pub(super) fn malformed() -> StorageError {
     StorageError("the entry of a group is malformed".into())
 }
 

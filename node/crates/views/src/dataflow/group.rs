@@ -128,7 +128,8 @@ impl Group {
         self.edit(input, None, spaces, context)
     }
 
-    /// Like [`Group::apply`]. With an edit for each call, the groups keep their numbers of rows.
+    /// Like [`Group::apply`]. With an edit for each call, the groups keep their numbers of rows,
+    /// unless the edits [merge](Edit::Merge) other groups into them.
     pub(super) fn edit(
         &self,
         input: &Changes,
@@ -213,7 +214,8 @@ impl Group {
         }
 
         // Count the rows of each group, to know when its last one is retracted.
-        for (slot, weight) in grouped.slots.iter().zip(&input.weights).filter(|_| edits.is_none()) {
+        let adds_rows = edits.unwrap_or_default().iter().all(|it| matches!(it, Edit::Merge(_)));
+        for (slot, weight) in grouped.slots.iter().zip(&input.weights).filter(|_| adds_rows) {
             let count = &mut counts[*slot as usize];
             *count = i64::checked_add(*count, *weight).ok_or(StepError::TooManyCopies)?;
         }
@@ -315,6 +317,11 @@ fn encode(count: i64, report: &Report, states: &[u8]) -> Vec<u8> {
 /// Returns the inline states of a group's entry.
 pub(super) fn inline_states(entry: &[u8]) -> Option<&[u8]> {
     decode(entry).map(|(_, _, states)| states)
+}
+
+/// Returns the number of rows in a group's entry.
+pub(super) fn row_count(entry: &[u8]) -> Option<i64> {
+    entry.first_chunk().map(|count| i64::from_le_bytes(*count))
 }
 
 /// Splits a group's entry into its row count, its report and the inline states.

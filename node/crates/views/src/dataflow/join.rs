@@ -98,6 +98,9 @@ pub struct Join {
     pub condition: Option<Arc<dyn Evaluate>>,
     /// The spans of each input, if the condition is true only where they overlap.
     pub bands: Option<[Band; 2]>,
+    /// True if a row that is shown unpaired is stored even if a null keeps it from matching, so
+    /// that an erasure can retract it.
+    pub stores_all: bool,
 }
 
 /// The place at which the deferred changes of an input go on.
@@ -134,6 +137,14 @@ pub(super) struct UnpairedChange {
     pub row: u32,
     pub weight: i64,
     pub has_match: bool,
+}
+
+impl UnpairedRows {
+    /// Returns true if those include the rows that cannot match.
+    #[must_use]
+    pub fn has_unmatched(self) -> bool {
+        matches!(self, UnpairedRows::Unmatched | UnpairedRows::Marked)
+    }
 }
 
 impl JoinInput {
@@ -174,15 +185,19 @@ impl Join {
         let has_condition = self.condition.is_some();
         let bands: String = self.bands.iter().flatten().map(Band::description).collect();
         let Join { shows_pairs, nulls_match, .. } = self;
-        format!("join {} {shows_pairs} {nulls_match} {has_condition}{bands}", list(inputs))
+        let stored = if self.stores_all { " stores all" } else { "" };
+        format!("join {} {shows_pairs} {nulls_match} {has_condition}{bands}{stored}", list(inputs))
     }
 
     /// Returns true if insertions cause no retraction. A first match retracts a row that was shown
     /// as unmatched, or with a false mark.
     pub(super) fn keeps_append_only(&self) -> bool {
-        self.inputs
-            .iter()
-            .all(|input| matches!(input.unpaired, UnpairedRows::Never | UnpairedRows::Matched))
+        !self.inputs.iter().any(|input| input.unpaired.has_unmatched())
+    }
+
+    /// Returns true if the result may show rows of an input that the join does not store.
+    pub(super) fn shows_unstored(&self, side: usize) -> bool {
+        self.inputs[side].unpaired.has_unmatched() && !self.stores_all
     }
 
     /// Returns true for a full outer join.
@@ -295,7 +310,8 @@ impl Join {
         runs.retain(|run| nulls.as_ref().is_none_or(|nulls| nulls.is_valid(run.start)));
 
         let spans = self.bands.as_ref().map(|bands| bands[side].spans(rows));
-        Ok(ChangedRows { sorted, keys, runs, spans })
+        let are_all_stored = self.stores_all && input.unpaired.has_unmatched();
+        Ok(ChangedRows { sorted, keys, runs, spans, are_all_stored })
     }
 
     /// Finds all matches of the changed rows, or returns `None` if they exceed one slice.
@@ -426,7 +442,7 @@ impl Join {
         let stored = stored.transpose()?;
         let degrees = stored.as_deref().unwrap_or(degrees);
 
-        // A row that cannot match is not stored. Spans change the order of the others.
+        // Store the rows in the order of their entries, which spans change.
         let keeps_degree = self.inputs[side].unpaired != UnpairedRows::Never;
         let entries = changed.entry_keys().map(|(row, key)| {
             (key, Copies { count: weights[row], note: if keeps_degree { degrees[row] } else { 0 } })

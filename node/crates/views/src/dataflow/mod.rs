@@ -33,9 +33,9 @@
 //! 7. `watermark` lets late events expire, and `expiry` (with `lifetime`, `trim`, `outlet` and
 //!    `schedule`) acts on what no other event can change.
 //! 8. `erasure_trace` (with `erasure_columns`, `erasure_sites`, `erasure_windows`,
-//!    `erasure_unions`, `erasure_masks`, `erasure_partners` and `erasure_tags`) makes an
-//!    `erasure_plan` for deleted events. `erasure` runs it, with its other modules, `purge` and
-//!    `encoded_length`.
+//!    `erasure_groups`, `erasure_unions`, `erasure_masks`, `erasure_partners` and `erasure_tags`)
+//!    makes an `erasure_plan` for deleted events. `erasure` runs it, with its other modules,
+//!    `purge` and `encoded_length`.
 //! 9. `succession` derives the state of a graph from one with which it shares its first nodes.
 //! 10. `links` ties a copy to others: a view supplies its changes in a `journal`, and a table its
 //!     `replaced` rows, or its `rescued` ones after a recovery. `fold` passes on the groups of a
@@ -62,6 +62,7 @@ mod erasure_expressions;
 mod erasure_finders;
 mod erasure_forms;
 mod erasure_frames;
+mod erasure_groups;
 mod erasure_hashes;
 mod erasure_joins;
 mod erasure_keys;

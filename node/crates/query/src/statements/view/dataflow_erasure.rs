@@ -35,6 +35,9 @@ use crate::host::Freshness;
 const MIXES_NUMBERS: Obstacle = "mixes the rows of the stream with those of another, in which equal \
                                  numbers may mean other things and whose events are gone";
 
+const MERGES_KEYS: Obstacle = "shows the key only as a choice among both inputs of a full join \
+                               that is on other columns, so it cannot tell whose value a row has";
+
 /// The effect of a `DELETE` on the dataflows with a history.
 #[derive(Default)]
 pub(crate) struct Plan {
@@ -191,10 +194,11 @@ impl Plan {
             return Err(too_many_keys());
         }
         erasure.sources.extend(sources.iter().map(|(source, _)| (*source as u16, Vec::new())));
+        let except = ", except those that an outer join shows for a NULL in its join key";
         self.notices.push(format!(
-            "view \"{}\" does lose the rows of the events that this statement has found, except \
-             those that an outer join shows for a NULL in its join key",
-            view.definition.name
+            "view \"{}\" does lose the rows of the events that this statement has found{}",
+            view.definition.name,
+            if dataflow.graph.shows_unstored_rows() { except } else { "" }
         ));
         Ok(())
     }
@@ -224,9 +228,15 @@ fn effect_on(
             effect.erased.extend(key_columns(keys, schema).map(|it| (*source as u16, it)));
         }
         effect.plan = plan.graph.plan_erasure(&effect.erased, &effect.paths).or_else(|_| {
-            effect.add_united(plan, keys, has_expired)?;
+            let own = effect.erased.clone();
+            let loses_history = effect.add_united(plan, keys, has_expired)?;
             let united = plan.graph.plan_erasure(&effect.erased, &effect.paths);
-            united.or_else(|obstacle| effect.find_joined_column(plan, keys).ok_or(obstacle))
+            match united.or_else(|it| effect.find_joined_column(plan, keys).ok_or(it))? {
+                united if loses_history && plan.graph.unmatches_others(&united, &own) => {
+                    Err(MERGES_KEYS)
+                }
+                united => Ok(united),
+            }
         })?;
         effect.add_rereads(plan, keys, has_expired)?;
         if effect.plan.has_tasks() {
@@ -343,17 +353,19 @@ async fn catch_up(
 
 impl Effect {
     /// Adds the sources that a union mixes with the erased ones. In a column of another name, an
-    /// equal number may be that of a supplier, so all its rows must come back.
+    /// equal number may be that of a supplier, so all its rows must come back. Returns true if some
+    /// rows of those sources cannot.
     fn add_united(
         &mut self,
         plan: &DataflowPlan,
         keys: &NamedKeys,
         has_expired: &dyn Fn(&Stream) -> bool,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<bool, Obstacle> {
         let united = plan.graph.united_with(&self.erased);
         let are_numbers = keys.values().all(|values| is_measurement(values.data_type()));
         let rereads_all = plan.graph.can_reread() && !plan.graph.has_horizon();
         let is_apart = self.has_unmixed_part(plan);
+        let mut loses_history = false;
         for (source, schema) in sources_of(plan) {
             if !united.contains(&(source as u16)) {
                 continue;
@@ -368,8 +380,9 @@ impl Effect {
             }
             self.erased.insert(source as u16, columns.unwrap_or_default());
             self.united.insert(stream.definition.name.clone());
+            loses_history |= !is_whole;
         }
-        Ok(())
+        Ok(loses_history)
     }
 
     /// Returns true if the view has some part of the key only from the erased sources. A full join

@@ -46,12 +46,17 @@ impl Builder<'_> {
         });
         let both = DFSchema::new_with_metadata(both.collect(), Default::default());
         let condition = join.filter.as_ref().map(|filter| self.compile(filter, &both?));
+        // A horizon would never free a row without a time.
+        let stores_all = self.is_new_view
+            && self.bounds.delays.is_none()
+            && (left_unpaired.has_unmatched() || right_unpaired.has_unmatched());
         let operator = Join {
             inputs: [left_input, right_input],
             shows_pairs,
             nulls_match: join.null_equality == NullEquality::NullEqualsNull,
             condition: condition.transpose()?,
             bands: if self.has_shards { None } else { self.bands(join)? },
+            stores_all,
         };
         let has_bands = operator.bands.is_some();
         let note = if has_bands {

@@ -27,7 +27,7 @@ pub(super) fn of_view(
     let inlined = list(inlined.iter().map(|view| format!("ViewId({})", view.0)));
     // Neither release may take state for its own that the other has stored or computed otherwise.
     let is_newer = |node: &Node| match &node.operator {
-        Operator::Join(join) => join.bands.is_some(),
+        Operator::Join(join) => join.bands.is_some() || join.stores_all,
         Operator::Window(window) => window.is_revised(),
         _ => false,
     };
