@@ -92,6 +92,11 @@ async fn the_customer_of_one_tenant_is_erased() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_rows_that_an_erased_customer_had_matched_stay() -> Result<()> {
+    run(&["unittest", "retention.test_erased_joins"]).await
+}
+
+#[tokio::test]
 async fn a_fold_gains_the_aggregates_of_dataflows() -> Result<()> {
     run(&["unittest", "retention.test_collecting_folds"]).await
 }

@@ -1,0 +1,193 @@
+"""One customer is erased from outer joins, and the rows that she had matched stay."""
+
+from functools import partial
+
+from changes.follower import files_with
+from federation.servers import Node, once_available, until
+from transactions.cluster import killed
+from upgrades.release import released_node, stop_for_upgrade, until_upgraded
+
+from .case import FLAGS
+from .folds import ANN, FoldCase
+
+COLUMNS = "(tenant INT, cust TEXT, item INT, cents INT, at TIMESTAMPTZ NOT NULL)"
+HORIZON = "WITH (final_after = '1 second')"
+ON = "ON o.tenant = r.tenant AND o.item = r.item"
+NEAR = f"{ON} AND r.at BETWEEN o.at AND o.at + INTERVAL '1 minute'"
+ERASE = f"DELETE FROM {{}} WHERE tenant = 1 AND cust = '{ANN}'"
+
+# Each event has a tenant, a customer, an item and its cents. Ann of tenant 1 is erased.
+ORDERS = [
+    *[(1, ANN, item, 1) for item in (10, 40, 50, None)],
+    (1, "cy", 30, 2),
+    (1, "cy", None, 4),
+    (1, None, 60, 8),
+    (2, ANN, 10, 16),
+    (None, ANN, 10, 32),
+]
+REFUNDS = [
+    *[(1, ANN, item, 1) for item in (30, 50, 60, 70, None)],
+    (1, "bob", 10, 2),
+    (1, "bob", 20, 4),
+    (1, "bob", 40, 8),
+    (2, ANN, 80, 16),
+]
+
+TENANT = "coalesce(o.tenant, r.tenant) AS t"
+MERGED = f"{TENANT}, coalesce(o.cust, r.cust) AS c"
+THIRD = "FULL JOIN saved_orders v ON v.tenant = o.tenant AND v.item = o.item"
+UNBOUNDED = {
+    "apart": f"SELECT {TENANT}, o.cust, r.cust AS rcust FROM $o FULL JOIN $r {ON}",
+    "merged": f"SELECT {MERGED}, r.item FROM $o FULL JOIN $r {ON}",
+    "merged_totals": f"SELECT {MERGED}, sum(r.cents) FROM $o FULL JOIN $r {ON} GROUP BY 1, 2",
+    "merged_left": f"SELECT {MERGED} FROM $o LEFT JOIN $r {ON}",
+    "mixed": f"SELECT coalesce(r.item, o.tenant), o.cust, r.cust AS d FROM $o FULL JOIN $r {ON}",
+    "whole_key": "SELECT tenant, cust FROM $o FULL JOIN $r USING (tenant, cust, item)",
+    "three": f"SELECT coalesce(o.tenant, r.tenant, v.tenant), o.cust, r.cust AS rcust"
+    f" FROM $o FULL JOIN $r {ON} {THIRD}",
+    "null_safe": f"SELECT {MERGED} FROM $o FULL JOIN $r"
+    " ON o.tenant IS NOT DISTINCT FROM r.tenant AND o.item = r.item",
+    "by_tenant": "SELECT o.tenant, sum(o.cents), count(DISTINCT o.cust), count(DISTINCT r.cust)"
+    f" AS refunded FROM $o LEFT JOIN $r {ON} GROUP BY 1",
+    "in_range": f"SELECT {MERGED} FROM $o FULL JOIN $r"
+    " ON o.tenant = r.tenant AND r.item BETWEEN o.item AND o.item + 5",
+    "sharded": f"SELECT {MERGED}, count(*) FROM $o FULL JOIN $r {ON} GROUP BY 1, 2",
+}
+
+
+def over(query: str, prefix: str = "") -> str:
+    return query.replace("$o", f"{prefix}orders o").replace("$r", f"{prefix}refunds r")
+
+
+class ErasedJoins(FoldCase):
+    """The streams `saved_…` keep the events that expire in the others."""
+
+    def create_streams(self, node: Node) -> Node:
+        self.node = self.enterContext(node)
+        node.sql("CREATE STREAM idle (n INT)")
+        for stream in ("orders", "refunds", "saved_orders", "saved_refunds"):
+            node.sql(f"CREATE STREAM {stream} {COLUMNS} WITH (partitions = 1, event_time = 'at')")
+        return node
+
+    def append(self, stream: str, events: list[tuple], at: str = "2020-01-01 12:00Z") -> None:
+        rows = ", ".join(str((*event, at)).replace("None", "NULL") for event in events)
+        for name in (stream, f"saved_{stream}"):
+            self.node.sql(f"INSERT INTO {name} VALUES {rows}")
+
+    def expire(self) -> str:
+        """Returns the warnings of the views."""
+        warnings = ""
+        for stream in ("orders", "refunds"):
+            warnings += self.node.noticed(f"ALTER STREAM {stream} SET (retention = '1 second')")[1]
+        until(partial(self.has_expired, self.node))
+        until(partial(self.assert_rows, self.node, "SELECT count(*) FROM refunds", (0,)))
+        return warnings
+
+    def erase(self, stream: str) -> str:
+        self.node.sql(ERASE.format(f"saved_{stream}"))
+        return self.node.noticed(ERASE.format(stream))[1]
+
+    def assert_exact(self, views: dict[str, str], read: str = "SELECT * FROM #") -> None:
+        for name, query in views.items():
+            with self.subTest(name):
+                expected = self.node.sql(read.replace("#", f"({over(query, 'saved_')}) q"))
+                rows = once_available(partial(self.node.sql, read.replace("#", name)))
+                self.assertCountEqual(rows, expected)
+
+    def test_without_a_horizon_each_view_is_its_query_without_her_events(self) -> None:
+        node = self.create_streams(Node(*FLAGS))
+        for name, query in UNBOUNDED.items():
+            options = "WITH (shards = 2)" if name == "sharded" else ""
+            node.sql(f"CREATE MATERIALIZED VIEW {name} {options} AS {over(query)}")
+        self.append("orders", ORDERS)
+        self.append("refunds", REFUNDS)
+        self.assertNotIn("will refuse", self.expire())
+        for stream in ("orders", "refunds"):
+            self.assertNotRegex(self.erase(stream), "mixes those rows|goes on counting such")
+            self.assert_exact(UNBOUNDED)
+            with killed(node):
+                pass
+        self.append("orders", [(1, ANN, None, 1), (1, "dan", 20, 1)])
+        self.assert_exact(UNBOUNDED)
+
+    def close_horizon(self) -> None:
+        for stream in ("orders", "refunds"):
+            self.append(stream, [(9, "clock", 0, 0)], "2020-01-03 12:00Z")
+
+    def test_a_horizon_keeps_the_coalesce_of_tenants_searchable(self) -> None:
+        node = self.create_streams(Node(*FLAGS))
+        views = {
+            f"{kind}_{number}": f"SELECT {tenant}, o.cust FROM $o {kind} JOIN $r {NEAR}"
+            for kind in ("inner", "left", "right")
+            for number, tenant in enumerate((TENANT, "coalesce(r.tenant, o.tenant) AS t"))
+        }
+        for name, query in views.items():
+            node.sql(f"CREATE MATERIALIZED VIEW {name} {HORIZON} AS {over(query)}")
+        self.append("orders", ORDERS)
+        self.append("refunds", REFUNDS)
+        self.close_horizon()
+        self.assertNotIn("will refuse", self.expire())
+        self.erase("orders")
+        self.assert_exact(views)
+
+    def test_final_rows_that_merge_both_customers_refuse_the_statement(self) -> None:
+        node = self.create_streams(Node(*FLAGS))
+        query = f"SELECT {MERGED}, r.cents FROM $o FULL JOIN $r {NEAR}"
+        node.sql(f"CREATE MATERIALIZED VIEW merged {HORIZON} AS {over(query)}")
+        self.append("orders", ORDERS)
+        self.append("refunds", REFUNDS)
+        self.close_horizon()
+        self.assertRegex(self.expire(), '"merged" .*will refuse a DELETE on "orders"')
+        for delete in (ERASE.format("orders"), f"DELETE FROM orders WHERE cust = '{ANN}'"):
+            self.assertRegex(node.error(delete), '"merged" .*erasure_skips')
+        self.assert_exact({"merged": query})
+
+    def test_groups_by_both_customers_go_on_counting_the_other(self) -> None:
+        node = self.create_streams(Node(*FLAGS))
+        totals = (
+            "SELECT r.tenant, o.cust, r.cust AS rcust, {} count(*) AS n, sum(r.cents) AS cents,"
+            f" max(o.cents) AS paid FROM $o RIGHT JOIN $r {NEAR} GROUP BY 1, 2, 3{{}}"
+        )
+        lifetime = {name: totals.format("", "") for name in ("lifetime", "sharded")}
+        windows = {
+            name: totals.format(f"tumble(r.at, INTERVAL '{length}') AS w,", ", 4")
+            for name, length in {"final": "1 hour", "open": "1000 days"}.items()
+        }
+        for name, query in (lifetime | windows).items():
+            options = HORIZON.replace(")", ", shards = 3)") if name == "sharded" else HORIZON
+            node.sql(f"CREATE MATERIALIZED VIEW {name} {options} AS {over(query)}")
+        self.append("orders", [event for event in ORDERS if event[0] == 1])
+        self.append("refunds", [event for event in REFUNDS if event[1] != ANN])
+        self.close_horizon()
+        self.expire()
+        self.erase("orders")
+        with killed(node):
+            pass
+        self.assert_exact(lifetime)
+        summed = "SELECT cust, rcust, sum(n), sum(cents), max(paid) FROM # GROUP BY 1, 2"
+        self.assert_exact(windows, summed)
+        until(lambda: not files_with(node, ANN))
+
+    def test_an_outer_join_of_the_last_release_keeps_its_state_and_loses_her(self) -> None:
+        node = self.create_streams(released_node(*FLAGS))
+        node.sql("CREATE TABLE staff (id INT PRIMARY KEY, tenant INT, name TEXT, item INT)")
+        node.sql(f"INSERT INTO staff VALUES (1, 1, '{ANN}', NULL), (2, 1, '{ANN}', 20)")
+        views = {
+            "pairs": f"SELECT {TENANT}, o.cust, r.cents FROM $o LEFT JOIN $r {ON}",
+            "people": "SELECT o.tenant, o.cust FROM $o UNION ALL SELECT s.tenant, s.name"
+            " FROM staff s LEFT JOIN staff t ON s.item = t.item",
+        }
+        for name, query in views.items():
+            node.sql(f"CREATE MATERIALIZED VIEW {name} AS {over(query)}")
+        self.append("orders", ORDERS)
+        self.append("refunds", REFUNDS)
+        self.assert_exact(views)
+
+        stop_for_upgrade(node)
+        node.start()
+        until_upgraded([node])
+        self.expire()
+        self.erase("orders")
+        self.assert_exact(views)
+        node.sql("DELETE FROM staff WHERE item IS NULL")
+        self.assert_exact(views)
