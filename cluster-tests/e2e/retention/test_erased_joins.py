@@ -168,6 +168,35 @@ class ErasedJoins(FoldCase):
         self.assert_exact(windows, summed)
         until(lambda: not files_with(node, ANN))
 
+    def test_a_merged_group_keeps_each_kind_of_aggregate(self) -> None:
+        node = self.create_streams(Node(*FLAGS))
+        calls = [
+            "avg(r.cents), round(stddev(r.cents)::numeric, 6)",
+            "count(DISTINCT r.item % 20), sum(DISTINCT r.cents)",
+            "count(*) FILTER (WHERE 2 < r.cents), bit_or(r.cents)",
+            "min(r.item), arg_max(r.item, r.cents)",
+            "array_agg(r.item ORDER BY r.item), median(r.cents)",
+            "approx_distinct(r.item), round(corr(r.item, r.cents)::numeric, 6)",
+            "linear_regression(r.cents, r.item), naive_bayes(r.cust, r.cents)",
+        ]
+        views = {
+            f"calls_{number}": f"SELECT r.tenant, o.cust, r.cust AS rcust, {pair}"
+            f" FROM $o RIGHT JOIN $r {NEAR} GROUP BY 1, 2, 3"
+            for number, pair in enumerate(calls)
+        }
+        for name, query in views.items():
+            node.sql(f"CREATE MATERIALIZED VIEW {name} {HORIZON} AS {over(query)}")
+        self.append("orders", [event for event in ORDERS if event[0] == 1])
+        self.append("refunds", [event for event in REFUNDS if event[1] != ANN])
+        self.close_horizon()
+        self.expire()
+        self.erase("orders")
+        self.assert_exact(views)
+
+        # The merged state takes later events.
+        self.append("refunds", [(1, "bob", 90, 32)], "2020-01-03 12:01Z")
+        self.assert_exact(views)
+
     def test_an_outer_join_of_the_last_release_keeps_its_state_and_loses_her(self) -> None:
         node = self.create_streams(released_node(*FLAGS))
         node.sql("CREATE TABLE staff (id INT PRIMARY KEY, tenant INT, name TEXT, item INT)")
