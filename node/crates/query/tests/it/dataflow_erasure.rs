@@ -383,8 +383,11 @@ async fn a_group_that_mentions_her_joins_the_group_with_a_null() {
     let grouping = "SELECT name, who, count(*) AS n, sum(id) AS s, count(DISTINCT id % 7) AS d, \
         min(id) AS i, median(id) AS m, max(email) AS e, max(who) AS w FROM # r GROUP BY 1, 2";
     for rows in mentioning_rows() {
-        check_groups(&rows, grouping, "SELECT * FROM # g").await;
-        check_groups(&rows, "SELECT DISTINCT name, who FROM # r", "SELECT * FROM # g").await;
+        // A group cannot tell her unmatched rows from matches without a name, so it keeps both.
+        let named = if rows.contains("FULL") { " WHERE name IS NOT NULL" } else { "" };
+        let read = format!("SELECT * FROM # g{named}");
+        check_groups(&rows, grouping, &read).await;
+        check_groups(&rows, "SELECT DISTINCT name, who FROM # r", &read).await;
     }
 
     // The other groups lose her as a value.

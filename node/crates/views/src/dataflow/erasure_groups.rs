@@ -48,9 +48,7 @@ pub(super) struct Regrouping {
 struct Blanked {
     /// The new keys. Each other column is null where its value came with an erased key.
     columns: Vec<ArrayRef>,
-    /// The rows that have changed.
-    found: Vec<u32>,
-    /// Those of them that go to another group.
+    /// The rows that have changed, and go to another group.
     moved: Vec<u32>,
 }
 
@@ -108,6 +106,13 @@ impl Tracer<'_> {
                 (None, None) => Value::Other,
             });
         }
+
+        // A group with nulls for both sides of a full join can still count the matches of others.
+        for value in &mut output.columns {
+            if let Value::Shared(origin, _) = value {
+                origin.is_grouped = origin.is_full();
+            }
+        }
         Ok(Some(output))
     }
 
@@ -146,9 +151,7 @@ impl Regrouping {
             None => counted_keys(group, input, entries)?,
         };
         let blanked = self.blank(keys, group.key_count(), &rows)?;
-        let select =
-            |rows: &[u32]| Vec::from_iter(rows.iter().map(|it| entries[*it as usize].clone()));
-        let found = select(&blanked.found);
+        let found = Vec::from_iter(blanked.moved.iter().map(|row| entries[*row as usize].clone()));
         for (key, value) in &found {
             spaces[usize::from(self.part())].set(key.clone(), Some(value.len()), None);
         }
@@ -156,9 +159,6 @@ impl Regrouping {
         let (retractions, quarantined) = group.retractions(groups)?;
         if self.makes_final || found.is_empty() {
             return Ok((None, quarantined));
-        }
-        if blanked.moved.is_empty() {
-            return Ok((Some(retractions), quarantined));
         }
 
         // Add them to the groups with nulls.
@@ -171,7 +171,7 @@ impl Regrouping {
                 edits[call] = Edit::Add(blanked.keeps(&group.calls[call]));
                 edits
             }
-            None => blanked.merges(group, &select(&blanked.moved))?,
+            None => blanked.merges(group, &found)?,
         };
         let added = group.edit(&moved, Some(&edits), spaces, context)?;
         let schema = added.rows.schema();
@@ -186,17 +186,14 @@ impl Regrouping {
 
         let mut columns = original.clone();
         let mut is_found = vec![false; rows.len()];
-        let mut is_emptied = is_found.clone();
         for mention in &self.mentions {
             let changed = keys.remove_mention(mention, &original, &mut columns)?;
             for row in changed.values().set_indices() {
                 is_found[row] = true;
-                is_emptied[row] |= mention.has_emptied(&columns[..key_count], row);
             }
         }
-        let found = Vec::from_iter((0..rows.len() as u32).filter(|row| is_found[*row as usize]));
-        let moved = found.iter().copied().filter(|row| !is_emptied[*row as usize]).collect();
-        Ok(Blanked { columns, found, moved })
+        let moved = (0..rows.len() as u32).filter(|row| is_found[*row as usize]).collect();
+        Ok(Blanked { columns, moved })
     }
 }
 

@@ -32,6 +32,8 @@ pub(super) struct Origin {
     /// The number of the function, or the side.
     pub index: usize,
     pub kind: OriginKind,
+    /// True after a grouping, whose rows stand for several events.
+    pub is_grouped: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,7 +78,8 @@ pub(super) struct Mention {
     listed: Vec<ListedColumn>,
     /// The columns that become null if any of those has an erased key.
     beside: Vec<usize>,
-    /// The columns of both sides of a full join. A row in which all have become null goes.
+    /// The columns of both sides of a full join, if they show whether a row has had a match. A row
+    /// in which all have become null has had none, and goes.
     pair: Vec<usize>,
 }
 
@@ -86,15 +89,18 @@ impl Mention {
         self.keys.iter().chain(self.listed.iter().map(|listed| &listed.key))
     }
 
-    /// Returns true if a blanked row has nothing left of a full join in these leading columns.
-    pub fn has_emptied(&self, columns: &[ArrayRef], row: usize) -> bool {
-        let mut pair = self.pair.iter().filter_map(|column| columns.get(*column)).peekable();
-        pair.peek().is_some() && pair.all(|column| column.is_null(row))
+    /// Returns true if a blanked row has nothing left of a full join.
+    fn has_emptied(&self, columns: &[ArrayRef], row: usize) -> bool {
+        !self.pair.is_empty() && self.pair.iter().all(|column| columns[*column].is_null(row))
     }
 }
 
 impl Origin {
-    pub const MIXED: Origin = Origin { node: 0, index: 0, kind: OriginKind::Mixed };
+    pub const MIXED: Origin = Origin::new(0, 0, OriginKind::Mixed);
+
+    pub const fn new(node: NodeId, index: usize, kind: OriginKind) -> Origin {
+        Origin { node, index, kind, is_grouped: false }
+    }
 
     /// Returns the origin of a function whose result has `value` of the events with a role, and
     /// whose group or partition has the columns `scope`.
@@ -108,7 +114,7 @@ impl Origin {
         let known = scope.with(scope.columns.iter().copied().chain([value])).present_parts();
         let is_scoped = 1 < scope.parts && known.len() == scope.parts;
         let kind = if is_scoped { OriginKind::ScopedFunction(role) } else { OriginKind::Function };
-        Origin { node, index, kind }
+        Origin::new(node, index, kind)
     }
 
     /// Returns true for an input of a join.
@@ -233,9 +239,11 @@ impl Trace {
     fn mention(&self, origin: Origin, alone: &Trace, listings: &[Listing]) -> Option<Mention> {
         let mut mention = Mention::default();
         let mut needs_finder = false;
+        let mut origins = self.columns.iter().filter_map(|value| value.origin());
+        let shows_matches = !origin.is_grouped && origins.any(|other| origin.faces(other));
         for (column, value) in self.columns.iter().enumerate() {
             let Value::Shared(own, share) = *value else { continue };
-            if origin.is_full() && own.node == origin.node {
+            if shows_matches && own.node == origin.node {
                 mention.pair.push(column);
             }
             match share {

@@ -106,7 +106,7 @@ impl Tracer<'_> {
             Some(unjoined) => OriginKind::ScopedSide { unjoined },
             None => OriginKind::Side,
         };
-        let origin = |index| Origin { node: id, index, kind };
+        let origin = |index| Origin::new(id, index, kind);
         for (side, rows) in &mut sides {
             let shares = self.is_bounded[id] && is_optional(*side) && !is_apart;
             let mut origins = rows.columns.iter().filter_map(|value| value.origin());
