@@ -152,6 +152,7 @@ async fn apply(
         definition.schema.declarations_mut().enforced_from = version;
     }
     let gains_retention = definition.expires() && !old.expires();
+    let is_renamed = renames_column(&old.schema, &definition.schema);
     let is_done = if let Some(widening) = &widening {
         check_not_audit(&old.name)?;
         notices.extend(widening.notices());
@@ -176,6 +177,8 @@ async fn apply(
     }
     if gains_retention {
         notices.extend(erasure_warnings::of_stream(context, stream));
+    } else if is_renamed {
+        notices.extend(erasure_warnings::of_renaming(context, stream));
     }
     Ok(Some(notices))
 }
@@ -223,6 +226,15 @@ async fn check_again(context: &Context, old: &StreamDefinition) -> Result<(), Sq
 fn drops_column(old: &StreamSchema, new: &StreamSchema) -> bool {
     let kept = new.stored_columns();
     old.stored_columns().iter().any(|column| kept.iter().all(|it| it.name != column.name))
+}
+
+fn renames_column(old: &StreamSchema, new: &StreamSchema) -> bool {
+    let names = |schema: &StreamSchema| {
+        let columns = schema.stored_columns().iter().zip(schema.columns());
+        Vec::from_iter(columns.map(|(stored, shown)| (stored.name.clone(), shown.name.clone())))
+    };
+    let former = names(old);
+    names(new).iter().any(|(stored, name)| former.iter().any(|it| it.0 == *stored && it.1 != *name))
 }
 
 /// Gives a stream a name that is free. The caller has checked the privileges.

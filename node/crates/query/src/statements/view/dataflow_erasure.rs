@@ -20,7 +20,6 @@ use alluvium_dataflow::maintainer::frontiers;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{ErasureEffect, ErasurePlan, Obstacle, Operator, Remainder};
-use alluvium_views::fold::is_measurement;
 use arrow::array::ArrayRef;
 use arrow::datatypes::SchemaRef;
 
@@ -31,12 +30,6 @@ use super::named_keys::{KeyPart, NamedKeys, has_fields_of};
 use super::unsearchable::{narrowed, parts_notice, skip};
 use crate::context::Context;
 use crate::host::Freshness;
-
-const MIXES_NUMBERS: Obstacle = "mixes the rows of the stream with those of another, in which equal \
-                                 numbers may mean other things and whose events are gone";
-
-const MERGES_KEYS: Obstacle = "shows the key only as a choice among both inputs of a full join \
-                               that is on other columns, so it cannot tell whose value a row has";
 
 /// The effect of a `DELETE` on the dataflows with a history.
 #[derive(Default)]
@@ -49,19 +42,19 @@ pub(crate) struct Plan {
 
 /// What one dataflow does with its sources of the stream.
 #[derive(Default)]
-struct Effect {
+pub(super) struct Effect {
     /// Those that lose the rows with the erased keys.
-    erased: KeyColumns,
+    pub erased: KeyColumns,
     /// The paths of the parts of the key that are fields of JSON.
-    paths: Vec<Vec<String>>,
+    pub paths: Vec<Vec<String>>,
     /// How they lose them.
-    plan: ErasurePlan,
+    pub plan: ErasurePlan,
     /// The hashes of all forms of the keys.
     hashes: BTreeSet<KeyHash>,
     /// The columns of the condition that stay in some state, because that lacks the others.
     kept: BTreeSet<KeyPart>,
     /// The other streams whose sources are among those, because of a union.
-    united: BTreeSet<String>,
+    pub united: BTreeSet<String>,
     /// If some may go on counting the deleted events, the columns and fields that those read.
     counted: Option<BTreeSet<String>>,
 }
@@ -227,17 +220,8 @@ fn effect_on(
         for (source, schema) in &sources {
             effect.erased.extend(key_columns(keys, schema).map(|it| (*source as u16, it)));
         }
-        effect.plan = plan.graph.plan_erasure(&effect.erased, &effect.paths).or_else(|_| {
-            let own = effect.erased.clone();
-            let loses_history = effect.add_united(plan, keys, has_expired)?;
-            let united = plan.graph.plan_erasure(&effect.erased, &effect.paths);
-            match united.or_else(|it| effect.find_joined_column(plan, keys).ok_or(it))? {
-                united if loses_history && plan.graph.unmatches_others(&united, &own) => {
-                    Err(MERGES_KEYS)
-                }
-                united => Ok(united),
-            }
-        })?;
+        effect.plan = (plan.graph.plan_erasure(&effect.erased, &effect.paths))
+            .or_else(|_| effect.plan_with_others(plan, keys, has_expired))?;
         effect.add_rereads(plan, keys, has_expired)?;
         if effect.plan.has_tasks() {
             effect.hashes = effect.plan.hashes(&Vec::from_iter(keys.values().cloned()), sha256)?;
@@ -314,7 +298,7 @@ fn sources_over(plan: &DataflowPlan, stream: StreamId) -> Vec<(usize, &SchemaRef
 }
 
 /// Returns the number and the columns of each source.
-fn sources_of(plan: &DataflowPlan) -> Vec<(usize, &SchemaRef)> {
+pub(super) fn sources_of(plan: &DataflowPlan) -> Vec<(usize, &SchemaRef)> {
     let sources = plan.graph.nodes.iter().filter_map(|node| {
         let Operator::Source(source) = &node.operator else { return None };
         Some((*source, &node.schema))
@@ -323,7 +307,7 @@ fn sources_of(plan: &DataflowPlan) -> Vec<(usize, &SchemaRef)> {
 }
 
 /// Returns the columns of a source that have the names of those of a condition.
-fn key_columns(keys: &NamedKeys, source: &SchemaRef) -> Option<Vec<u16>> {
+pub(super) fn key_columns(keys: &NamedKeys, source: &SchemaRef) -> Option<Vec<u16>> {
     let place = |part: &KeyPart| u16::try_from(source.index_of(part.column()).ok()?).ok();
     keys.keys().map(place).collect()
 }
@@ -352,91 +336,6 @@ async fn catch_up(
 }
 
 impl Effect {
-    /// Adds the sources that a union mixes with the erased ones. In a column of another name, an
-    /// equal number may be that of a supplier, so all its rows must come back. Returns true if some
-    /// rows of those sources cannot.
-    fn add_united(
-        &mut self,
-        plan: &DataflowPlan,
-        keys: &NamedKeys,
-        has_expired: &dyn Fn(&Stream) -> bool,
-    ) -> Result<bool, Obstacle> {
-        let united = plan.graph.united_with(&self.erased);
-        let are_numbers = keys.values().all(|values| is_measurement(values.data_type()));
-        let rereads_all = plan.graph.can_reread() && !plan.graph.has_horizon();
-        let is_apart = self.has_unmixed_part(plan);
-        let mut loses_history = false;
-        for (source, schema) in sources_of(plan) {
-            if !united.contains(&(source as u16)) {
-                continue;
-            }
-            let stream = &plan.streams[plan.scans[source].stream];
-            let is_whole = rereads_all && !has_expired(stream);
-
-            // Rows that the view tells apart must not be lost because their columns are namesakes.
-            let columns = key_columns(keys, schema).filter(|_| is_whole || !is_apart);
-            if columns.is_none() && are_numbers && !is_whole {
-                return Err(MIXES_NUMBERS);
-            }
-            self.erased.insert(source as u16, columns.unwrap_or_default());
-            self.united.insert(stream.definition.name.clone());
-            loses_history |= !is_whole;
-        }
-        Ok(loses_history)
-    }
-
-    /// Returns true if the view has some part of the key only from the erased sources. A full join
-    /// on the tenant, for example, mixes the tenants of its inputs but not their customers.
-    fn has_unmixed_part(&self, plan: &DataflowPlan) -> bool {
-        let parts = self.erased.values().map(Vec::len).min().unwrap_or(0);
-        (0..parts).any(|part| {
-            let sources = self.erased.iter().map(|(source, key)| (*source, vec![key[part]]));
-            let paths = Vec::from_iter(self.paths.get(part).cloned());
-            let alone = plan.graph.plan_erasure(&KeyColumns::from_iter(sources), &paths);
-            alone.is_ok_and(|alone| alone.has_tasks())
-        })
-    }
-
-    /// Adds the sources of the rows that an outer join before a union shows, but has not stored.
-    fn add_rereads(
-        &mut self,
-        plan: &DataflowPlan,
-        keys: &NamedKeys,
-        has_expired: &dyn Fn(&Stream) -> bool,
-    ) -> Result<(), Obstacle> {
-        let are_numbers = keys.values().all(|values| is_measurement(values.data_type()));
-        for source in &self.plan.reread_sources {
-            let stream = &plan.streams[plan.scans[*source].stream];
-            if are_numbers && (has_expired(stream) || !plan.graph.can_reread()) {
-                return Err(MIXES_NUMBERS);
-            }
-            self.erased.entry(*source as u16).or_default();
-        }
-
-        // The copies plan with these sources too.
-        plan.graph.plan_erasure(&self.erased, &self.paths).map(drop)
-    }
-
-    /// Finds the column in which the other input of a full join has the key under another name.
-    /// Only with that column can the `coalesce` of both be searched.
-    fn find_joined_column(&mut self, plan: &DataflowPlan, keys: &NamedKeys) -> Option<ErasurePlan> {
-        let key = keys.values().next().filter(|_| keys.len() == 1 && self.paths.is_empty())?;
-        let lacks_key =
-            |source: usize| self.erased.get(&(source as u16)).is_some_and(Vec::is_empty);
-        let (source, schema) =
-            sources_of(plan).into_iter().find(|(source, _)| lacks_key(*source))?;
-        let columns =
-            (0..).zip(schema.fields()).filter(|(_, it)| it.data_type() == key.data_type());
-        let mut plans = Vec::from_iter(columns.filter_map(|(column, _)| {
-            let mut erased = self.erased.clone();
-            erased.insert(source as u16, vec![column]);
-            Some((plan.graph.plan_erasure(&erased, &[]).ok()?, erased))
-        }));
-        let (found, erased) = plans.pop().filter(|_| plans.is_empty())?;
-        self.erased = erased;
-        Some(found)
-    }
-
     fn notices(&self, name: &str, plan: &DataflowPlan) -> Vec<String> {
         let events = if !plan.graph.can_reread() {
             "later events"

@@ -35,13 +35,25 @@ pub(super) fn of_view(name: &str, compiled: &CompiledView) -> Vec<String> {
 
 /// Returns the warnings about the views of a stream that has just got a retention.
 pub(crate) fn of_stream(context: &Context, stream: &Stream) -> Vec<String> {
+    of_readers(context, stream, |_| true)
+}
+
+/// Returns the warnings after a column has got another name. An erasure matches the columns of
+/// two streams by their names, so only the views of several streams are affected.
+pub(crate) fn of_renaming(context: &Context, stream: &Stream) -> Vec<String> {
+    of_readers(context, stream, |read| 1 < read.len())
+}
+
+/// Returns the warnings about the views of a stream, if the streams that they read pass a test.
+fn of_readers(context: &Context, stream: &Stream, test: fn(&[&Stream]) -> bool) -> Vec<String> {
     let (streams, views) = context.host.catalogs();
     let mut warnings = Vec::new();
     for (name, entry) in views.iter().filter(|(_, entry)| entry.current.definition.materialized) {
         let Ok(compiled) = context.compiler.compiled(&entry.current, &streams, &views) else {
             continue;
         };
-        if streams_of(&compiled).iter().any(|read| read.id == stream.id) {
+        let read = streams_of(&compiled);
+        if read.iter().any(|it| it.id == stream.id) && test(&read) {
             warnings.extend(of_view(name, &compiled));
         }
     }

@@ -18,6 +18,7 @@ pub mod history;
 mod layers;
 mod maintenance;
 mod measures;
+mod mixed_sources;
 mod named_keys;
 mod new_columns;
 mod readers;
