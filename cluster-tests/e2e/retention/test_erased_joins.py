@@ -168,6 +168,56 @@ class ErasedJoins(FoldCase):
         self.assert_exact(windows, summed)
         until(lambda: not files_with(node, ANN))
 
+    def test_a_full_join_keeps_her_matches_if_it_shows_no_column_of_theirs(self) -> None:
+        node = self.create_streams(Node(*FLAGS))
+        joined = f"FROM $o FULL JOIN $r {NEAR}"
+        window = "tumble(coalesce(r.at, o.at), INTERVAL '1 hour')"
+        hers = "coalesce(o.tenant, r.tenant) AS t, o.cust"
+        views = {
+            "lifetime": f"SELECT {hers}, sum(r.cents) AS cents {joined} GROUP BY 1, 2",
+            "both": f"SELECT {hers}, r.cust AS d, sum(r.cents) AS cents {joined} GROUP BY 1, 2, 3",
+            "windows": f"SELECT {hers}, {window}, sum(r.cents) AS cents {joined} GROUP BY 1, 2, 3",
+            "chosen": f"SELECT {hers}, coalesce(r.cents, o.cents - o.cents) AS cents {joined}",
+        }
+        for name, query in views.items():
+            node.sql(f"CREATE MATERIALIZED VIEW {name} {HORIZON} AS {over(query)}")
+        self.append("orders", [event for event in ORDERS if event[0] == 1])
+        self.append("refunds", [(1, None, 10, 1), (1, "bob", 40, 2), (1, "bob", 30, 4)])
+        self.close_horizon()
+        self.expire()
+        self.erase("orders")
+        self.assert_exact(views, "SELECT cust, sum(cents) FROM # GROUP BY 1")
+        until(lambda: not files_with(node, ANN))
+
+    def test_a_full_join_on_the_key_finds_her_under_other_names(self) -> None:
+        node = self.create_streams(Node(*FLAGS))
+        on = "ON o.tenant = r.tenant AND o.{0} = r.{0} AND r.at BETWEEN o.at AND o.at"
+        views = {
+            "texts": f"SELECT {MERGED} FROM $o FULL JOIN $r {on.format('cust')}",
+            "numbers": f"SELECT {TENANT}, coalesce(o.item, r.item) AS item"
+            f" FROM $o FULL JOIN $r {on.format('item')}",
+            "united": "SELECT o.item FROM $o UNION ALL SELECT r.item FROM $r",
+        }
+        for name, query in views.items():
+            options = "" if name == "united" else HORIZON
+            node.sql(f"CREATE MATERIALIZED VIEW {name} {options} AS {over(query)}")
+        self.append("orders", [(1, ANN, 10, 1), (1, "cy", 30, 2), (2, ANN, 10, 4)])
+        self.append("refunds", [(1, ANN, 10, 1), (1, "bob", 20, 2)])
+        self.close_horizon()
+        self.assertNotIn('"united"', self.expire())
+
+        # Nothing says that the numbers of a union mean the same, once their names differ.
+        _, warnings = node.noticed("ALTER STREAM refunds RENAME COLUMN item TO article")
+        self.assertRegex(warnings, '"united" cannot tell .* item, so it will refuse')
+        node.sql("DROP MATERIALIZED VIEW united")
+
+        node.sql("ALTER STREAM refunds RENAME COLUMN cust TO client")
+        node.sql("ALTER STREAM refunds RENAME COLUMN tenant TO company")
+        node.sql(ERASE.format("orders"))
+        node.sql("DELETE FROM orders WHERE tenant = 1 AND item = 10")
+        self.assert_rows(node, "SELECT * FROM texts WHERE t < 9", (1, "bob"), (1, "cy"), (2, ANN))
+        self.assert_rows(node, "SELECT * FROM numbers WHERE t < 9", (1, 20), (1, 30), (2, 10))
+
     def test_a_merged_group_keeps_each_kind_of_aggregate(self) -> None:
         node = self.create_streams(Node(*FLAGS))
         calls = [

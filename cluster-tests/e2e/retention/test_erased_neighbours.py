@@ -73,7 +73,8 @@ class Neighbours(ShapeCase):
         before = "SELECT customer, who, cents FROM before WHERE customer <> 'dan'"
         rows = [("bob", None, 900), ("cy", "bob", 500), ("eve", "dan", 300)]
         self.check(before, *rows, ("fay", "cy", 400), ("fay", None, None))
-        self.check("SELECT who FROM pairs WHERE customer IN ('bob', 'dan')", ("fay",), ("dan",))
+        pairs = "SELECT who, customer FROM pairs WHERE customer IN ('bob', 'dan')"
+        self.check(pairs, (None, "bob"), ("fay", "dan"), ("dan", "dan"))
         totals = "SELECT customer, cents, least FROM totals WHERE customer <> 'dan'"
         sums = [("bob", 1400, None), ("cy", 1800, None), ("eve", 701, "dan")]
         self.check(totals, *sums, ("fay", 1801, "fay"), ("fay", 1, "fay"))
