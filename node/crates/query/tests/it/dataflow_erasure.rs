@@ -351,17 +351,18 @@ async fn an_outer_join_without_a_horizon_retracts_the_rows_that_cannot_match() {
     }
 }
 
-/// Returns queries whose rows have an `id` and a `name`, and may mention her in `who` and `email`.
-fn mentioning_rows() -> [String; 4] {
+/// Returns queries whose rows have a `k`, an `id` and a `name`, and may mention her in `who` and
+/// `email`.
+fn mentioning_rows() -> [String; 5] {
     let join = |kind: &str, left: &str| {
         format!(
-            "SELECT y.at, y.id, y.who AS name, x.who, x.id AS email FROM {left} y {kind} JOIN $a x \
-             ON x.k = y.k \
+            "SELECT y.at, y.k, y.id, y.who AS name, x.who, x.id AS email \
+             FROM {left} y {kind} JOIN $a x ON x.k = y.k \
              AND x.at BETWEEN y.at + INTERVAL '1 second' AND y.at + INTERVAL '2 seconds'"
         )
     };
-    let lagged = format!("SELECT at, id, who AS name, p AS who, k AS email FROM {WITH_PREVIOUS}");
-    [join("LEFT", "b"), join("LEFT", "$a"), join("FULL", "b"), lagged]
+    let lag = format!("SELECT at, k, id, who AS name, p AS who, k AS email FROM {WITH_PREVIOUS}");
+    [join("LEFT", "b"), join("LEFT", "$a"), join("FULL", "b"), lag.replace("lag(", "lead("), lag]
 }
 
 /// Checks that erasing from the groups of some rows gives the groups of the erased rows. `read`
@@ -380,14 +381,16 @@ async fn check_groups(rows: &str, grouping: &str, read: &str) {
 
 #[tokio::test]
 async fn a_group_that_mentions_her_joins_the_group_with_a_null() {
-    let grouping = "SELECT name, who, count(*) AS n, sum(id) AS s, count(DISTINCT id % 7) AS d, \
-        min(id) AS i, median(id) AS m, max(email) AS e, max(who) AS w FROM # r GROUP BY 1, 2";
+    let grouping = "SELECT k, name, who, count(*) AS n, sum(id) AS s, count(DISTINCT id % 7) AS d, \
+        min(id) AS i, median(id) AS m, max(email) AS e, max(who) AS w FROM # r GROUP BY 1, 2, 3";
     for rows in mentioning_rows() {
-        // A group cannot tell her unmatched rows from matches without a name, so it keeps both.
-        let named = if rows.contains("FULL") { " WHERE name IS NOT NULL" } else { "" };
-        let read = format!("SELECT * FROM # g{named}");
-        check_groups(&rows, grouping, &read).await;
-        check_groups(&rows, "SELECT DISTINCT name, who FROM # r", &read).await;
+        check_groups(&rows, grouping, "SELECT * FROM # g").await;
+        check_groups(&rows, "SELECT DISTINCT k, name, who FROM # r", "SELECT * FROM # g").await;
+
+        // A group by the mention alone may go on counting her events, and loses none of the others.
+        let others = "FILTER (WHERE length(name) < 5)";
+        let totals = format!("SELECT who, count(*) {others} AS n, sum(id) {others} AS s FROM # r");
+        check_groups(&rows, &format!("{totals} GROUP BY 1"), "SELECT * FROM # g WHERE 0 < n").await;
     }
 
     // The other groups lose her as a value.
@@ -403,5 +406,30 @@ async fn a_window_that_mentions_her_keeps_its_totals() {
     let read = "SELECT w, name, who, sum(n), sum(s), max(e), max(m) FROM # g GROUP BY 1, 2, 3";
     for rows in mentioning_rows().iter().filter(|rows| !rows.contains("FULL")) {
         check_groups(rows, grouping, read).await;
+    }
+}
+
+#[tokio::test]
+async fn a_full_join_drops_only_the_rows_that_a_witness_proves_unmatched() {
+    let near = "y.at BETWEEN x.at + INTERVAL '1 second' AND x.at + INTERVAL '2 seconds'";
+    let nameless = "(SELECT k, id, nullif(who, 'w') AS who, t, at FROM b)";
+    let pairs = format!("FROM $a x FULL JOIN {nameless} y ON x.k = y.k AND x.t < y.t AND {near}");
+    let others = format!("(SELECT * FROM a WHERE who <> '{HER}')");
+    for seed in 0..4 {
+        // Each event of `b` keeps a row, although its match has only a null to show for it.
+        let query = format!("SELECT x.who, y.who AS other, coalesce(y.id, -x.id) AS id {pairs}");
+        let (world, _) = erase(&query, WITH_HORIZON, seed).await;
+        let kept = sorted_rows(&world, "SELECT DISTINCT id FROM v WHERE 0 < id").await;
+        assert_eq!(kept, sorted_rows(&world, "SELECT id FROM b WHERE 0 < id").await, "seed {seed}");
+
+        // A join key, a compared column and one that is `NOT NULL` each tell her own rows apart.
+        for witness in ["y.k", "y.t", "y.at"] {
+            let query = format!("SELECT x.id, x.who, {witness} AS w {pairs}");
+            let (world, _) = erase(&query, WITH_HORIZON, seed).await;
+            let unmatched = |rows: &str| format!("SELECT id FROM {rows} WHERE w IS NULL");
+            let exact = format!("({}) q", query.replace("$a", &others));
+            let expected = sorted_rows(&world, &unmatched(&exact)).await;
+            assert_eq!(sorted_rows(&world, &unmatched("v")).await, expected, "{seed}: {query}");
+        }
     }
 }

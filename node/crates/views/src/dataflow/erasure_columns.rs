@@ -68,7 +68,9 @@ impl Value {
     pub fn reveals(self) -> bool {
         !matches!(
             self,
-            Value::Other | Value::Tag | Value::Shared(_, Share::Beside | Share::Joined { .. })
+            Value::Other
+                | Value::Tag
+                | Value::Shared(_, Share::Beside | Share::Witness | Share::Joined { .. })
         )
     }
 
@@ -129,7 +131,7 @@ impl Value {
     pub fn owned(self) -> Value {
         let Value::Shared(_, share) = self else { return self };
         match share {
-            Share::Beside | Share::Joined { .. } => Value::Other,
+            Share::Beside | Share::Witness | Share::Joined { .. } => Value::Other,
             Share::Key { part, form, is_total } => Value::Key { part, form, is_total },
             Share::Masked { part, form, role } => Value::Masked { part, form, role },
             Share::Listed(_) | Share::Computed => Value::Computed,
@@ -243,6 +245,22 @@ impl Trace {
             }
             _ => value.owned(),
         }))
+    }
+
+    /// Like [`Trace::owned`], but the columns `sketches` go on listing the keys of other events.
+    pub fn owned_apart_from(&self, sketches: &[usize]) -> Trace {
+        let mut rest = self.clone();
+        for column in sketches {
+            rest.columns[*column] = Value::Other;
+        }
+
+        // A part of the key beside a sketch, such as its tenant, is that of all keys in it.
+        let is_scope = rest.partial_key().is_some() && !rest.has_mentions();
+        let mut owned = if is_scope { rest.owned() } else { self.owned() };
+        for column in sketches {
+            owned.columns[*column] = self.columns[*column];
+        }
+        owned
     }
 
     /// Returns the part of the key that a value has by itself, in any spelling.

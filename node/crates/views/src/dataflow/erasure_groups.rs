@@ -7,6 +7,8 @@
 //! 1. The entry of the group is merged into that of the group with nulls.
 //! 2. The stored values of each call follow. Those that came with the erased key go.
 //!
+//! A group is only deleted if its key proves that it has just her unmatched rows of a full join.
+//!
 //! A horizon may have freed the group with nulls. Where one acts, the state is only deleted, and
 //! the row of the group becomes final: later state puts the nulls into it.
 
@@ -23,7 +25,7 @@ use super::context::{Context, StepError};
 use super::erasure::Entry;
 use super::erasure_columns::{Trace, Value};
 use super::erasure_keys::Keys;
-use super::erasure_mentions::{Mention, Origin, Share};
+use super::erasure_mentions::{Blanked, Mention, Origin, Share};
 use super::erasure_plan::{Action, Task};
 use super::erasure_sites::Traced;
 use super::erasure_trace::Tracer;
@@ -42,14 +44,6 @@ pub(super) struct Regrouping {
     pub mentions: Vec<Mention>,
     /// True if the state is deleted instead of moved.
     makes_final: bool,
-}
-
-/// The effect of the mentions on some rows of the operator's input.
-struct Blanked {
-    /// The new keys. Each other column is null where its value came with an erased key.
-    columns: Vec<ArrayRef>,
-    /// The rows that have changed, and go to another group.
-    moved: Vec<u32>,
 }
 
 impl Tracer<'_> {
@@ -84,7 +78,7 @@ impl Tracer<'_> {
         for value in rest.columns[group.key_count()..].iter_mut().filter(|it| is_covered(**it)) {
             *value = Value::Other;
         }
-        let rest = rest.owned();
+        let rest = rest.owned_apart_from(&group.merged_sketches(input));
         if group.kept_arguments().any(|column| rest.columns[column].reveals()) {
             self.values(id, group, &rest)?;
         }
@@ -105,13 +99,6 @@ impl Tracer<'_> {
                 (None, Some(origin)) => Value::Shared(origin, Share::Beside),
                 (None, None) => Value::Other,
             });
-        }
-
-        // A group with nulls for both sides of a full join can still count the matches of others.
-        for value in &mut output.columns {
-            if let Value::Shared(origin, _) = value {
-                origin.is_grouped = origin.is_full();
-            }
         }
         Ok(Some(output))
     }
@@ -151,7 +138,9 @@ impl Regrouping {
             None => counted_keys(group, input, entries)?,
         };
         let blanked = self.blank(keys, group.key_count(), &rows)?;
-        let found = Vec::from_iter(blanked.moved.iter().map(|row| entries[*row as usize].clone()));
+        let take =
+            |rows: &[u32]| Vec::from_iter(rows.iter().map(|it| entries[*it as usize].clone()));
+        let found = take(&blanked.changed);
         for (key, value) in &found {
             spaces[usize::from(self.part())].set(key.clone(), Some(value.len()), None);
         }
@@ -160,49 +149,43 @@ impl Regrouping {
         if self.makes_final || found.is_empty() {
             return Ok((None, quarantined));
         }
+        if blanked.kept.is_empty() {
+            return Ok((Some(retractions), quarantined));
+        }
 
         // Add them to the groups with nulls.
         let mut columns = rows.rows.columns().to_vec();
         columns[..group.key_count()].clone_from_slice(&blanked.columns[..group.key_count()]);
-        let moved = Changes::of(input, columns, rows.weights)?.take(&blanked.moved)?;
+        let moved = Changes::of(input, columns, rows.weights)?.take(&blanked.kept)?;
         let edits = match self.call {
             Some(call) => {
                 let mut edits = vec![Edit::Keep; group.calls.len()];
                 edits[call] = Edit::Add(blanked.keeps(&group.calls[call]));
                 edits
             }
-            None => blanked.merges(group, &found)?,
+            None => blanked.merges(group, &take(&blanked.kept))?,
         };
         let added = group.edit(&moved, Some(&edits), spaces, context)?;
         let schema = added.rows.schema();
         Ok((Some(Changes::concat(&schema, vec![retractions, added])?), quarantined))
     }
 
+    /// Returns the new keys. Each other column is null where its value came with an erased key.
     fn blank(&self, keys: &Keys, key_count: usize, rows: &Changes) -> Result<Blanked, StepError> {
         // An entry lacks most arguments, so a column without nulls stands in for each.
         let mut original = rows.rows.columns().to_vec();
         let marker: ArrayRef = Arc::new(BooleanArray::from(vec![true; rows.len()]));
         original[key_count..].fill(marker);
-
-        let mut columns = original.clone();
-        let mut is_found = vec![false; rows.len()];
-        for mention in &self.mentions {
-            let changed = keys.remove_mention(mention, &original, &mut columns)?;
-            for row in changed.values().set_indices() {
-                is_found[row] = true;
-            }
-        }
-        let moved = (0..rows.len() as u32).filter(|row| is_found[*row as usize]).collect();
-        Ok(Blanked { columns, moved })
+        Ok(keys.remove_mentions(&self.mentions, &original)?)
     }
 }
 
 impl Blanked {
-    /// Returns for each moved row whether a call keeps what it has of it.
+    /// Returns for each row that stays whether a call keeps what it has of it.
     fn keeps(&self, call: &Call) -> Vec<bool> {
         let arguments = &self.columns[call.kept_arguments()];
         let is_kept = |row: &u32| arguments.iter().all(|column| column.is_valid(*row as usize));
-        self.moved.iter().map(is_kept).collect()
+        self.kept.iter().map(is_kept).collect()
     }
 
     /// Returns the edits that add the entries of the moved groups to other groups.

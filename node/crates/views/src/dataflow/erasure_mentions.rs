@@ -4,6 +4,10 @@
 //! optional side of an outer join. Such a row cannot be computed again, so it stays, with nulls for
 //! the key and for all else of the same [`Origin`]. Open rows have followed the retractions by
 //! then, so no later change refers to a row that was blanked.
+//!
+//! Both sides of a full join are optional, so each of its rows mentions the key. A row goes only if
+//! a *witness* proves that it has had no match: a column of the other side that has a value in
+//! every match, and is null here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +20,7 @@ use super::erasure_columns::{Trace, Value};
 use super::erasure_finders::KeyCopy;
 use super::erasure_keys::{Keys, retracted};
 use super::erasure_listings::{ListedColumn, Listing};
-use super::erasure_plan::ErasurePlan;
+use super::erasure_plan::{ErasureEffect, ErasurePlan};
 use super::erasure_roles::Role;
 use super::erasure_trace::{KEEPS_VALUES, Obstacle};
 use super::graph::NodeId;
@@ -32,8 +36,9 @@ pub(super) struct Origin {
     /// The number of the function, or the side.
     pub index: usize,
     pub kind: OriginKind,
-    /// True after a grouping, whose rows stand for several events.
-    pub is_grouped: bool,
+    /// True for a side of a full join whose rows are optional in a later outer join. A row then
+    /// belongs to another event, whether or not it has had a match in the full join.
+    pub is_optional: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +63,8 @@ pub(super) enum OriginKind {
 pub(super) enum Share {
     /// Another value of the event that has the key.
     Beside,
+    /// Such a value of a side of a full join, which is not null in any match.
+    Witness,
     /// A value of another stream that equals a part of the key wherever a full join matches.
     Joined { part: usize, form: usize },
     /// As [`Value::Key`].
@@ -78,9 +85,8 @@ pub(super) struct Mention {
     listed: Vec<ListedColumn>,
     /// The columns that become null if any of those has an erased key.
     beside: Vec<usize>,
-    /// The columns of both sides of a full join, if they show whether a row has had a match. A row
-    /// in which all have become null has had none, and goes.
-    pair: Vec<usize>,
+    /// For a side of a full join, the witnesses of the other side.
+    witnesses: Vec<usize>,
 }
 
 impl Mention {
@@ -89,17 +95,27 @@ impl Mention {
         self.keys.iter().chain(self.listed.iter().map(|listed| &listed.key))
     }
 
-    /// Returns true if a blanked row has nothing left of a full join.
-    fn has_emptied(&self, columns: &[ArrayRef], row: usize) -> bool {
-        !self.pair.is_empty() && self.pair.iter().all(|column| columns[*column].is_null(row))
+    /// Returns true if a row is known to have no event of the other side of a full join.
+    fn is_unmatched(&self, columns: &[ArrayRef], row: usize) -> bool {
+        let is_null = |column: &usize| columns[*column].is_null(row);
+        !self.witnesses.is_empty() && self.witnesses.iter().all(is_null)
     }
+}
+
+/// Some rows after the removal of their mentions.
+pub(super) struct Blanked {
+    pub columns: Vec<ArrayRef>,
+    /// The rows that have mentioned an erased key.
+    pub changed: Vec<u32>,
+    /// Those of them that stay. The others have belonged to erased events alone.
+    pub kept: Vec<u32>,
 }
 
 impl Origin {
     pub const MIXED: Origin = Origin::new(0, 0, OriginKind::Mixed);
 
     pub const fn new(node: NodeId, index: usize, kind: OriginKind) -> Origin {
-        Origin { node, index, kind, is_grouped: false }
+        Origin { node, index, kind, is_optional: false }
     }
 
     /// Returns the origin of a function whose result has `value` of the events with a role, and
@@ -153,6 +169,11 @@ impl Origin {
         Origin { kind, ..self }
     }
 
+    /// Returns an origin whose rows never go for want of a match.
+    pub fn optional(self) -> Origin {
+        Origin { is_optional: self.is_full(), ..self }
+    }
+
     /// Returns true for the two sides of one full join.
     pub fn faces(self, other: Origin) -> bool {
         self.is_full() && self != other && self.node == other.node
@@ -185,7 +206,11 @@ impl Trace {
                 plan.kept_parts.extend(parts);
             } else {
                 plan.kept_parts.extend(alone.lone_parts(&plan.masks));
-                mentions.push(self.mention(origin, &alone, &plan.listings).ok_or(KEEPS_VALUES)?);
+                let mention = self.mention(origin, &alone, &plan.listings).ok_or(KEEPS_VALUES)?;
+                if origin.is_full() && mention.witnesses.is_empty() {
+                    plan.effects.insert(ErasureEffect::Unmatched);
+                }
+                mentions.push(mention);
             }
         }
         Ok(mentions)
@@ -239,12 +264,10 @@ impl Trace {
     fn mention(&self, origin: Origin, alone: &Trace, listings: &[Listing]) -> Option<Mention> {
         let mut mention = Mention::default();
         let mut needs_finder = false;
-        let mut origins = self.columns.iter().filter_map(|value| value.origin());
-        let shows_matches = !origin.is_grouped && origins.any(|other| origin.faces(other));
         for (column, value) in self.columns.iter().enumerate() {
             let Value::Shared(own, share) = *value else { continue };
-            if shows_matches && own.node == origin.node {
-                mention.pair.push(column);
+            if !origin.is_optional && origin.faces(own) && self.is_witness(*value) {
+                mention.witnesses.push(column);
             }
             match share {
                 _ if own != origin => {}
@@ -257,7 +280,7 @@ impl Trace {
                     }
                 }
                 _ => {
-                    needs_finder |= share != Share::Beside;
+                    needs_finder |= !matches!(share, Share::Beside | Share::Witness);
                     mention.beside.push(column);
                 }
             }
@@ -276,6 +299,19 @@ impl Trace {
         self.tag.is_none().then_some(mention)
     }
 
+    /// Returns true if a side of a full join has a value here wherever it matches an erased event.
+    fn is_witness(&self, value: Value) -> bool {
+        match value {
+            Value::Shared(_, Share::Witness | Share::Joined { .. }) => true,
+            // Both sides are joined on this part of the key, and an erased key has no null.
+            Value::Shared(origin, Share::Key { is_total: true, .. }) => {
+                let mut parts = self.parts_in(value.owned());
+                origin.unjoined().is_some_and(|unjoined| parts.any(|part| part != unjoined))
+            }
+            _ => false,
+        }
+    }
+
     /// Returns the lists of columns that make a whole key of each item in a column.
     fn listed_keys(&self, column: usize, listing: &Listing, alone: &Trace) -> Option<Vec<KeyCopy>> {
         if self.parts == 1 {
@@ -292,23 +328,37 @@ impl Trace {
 impl Keys {
     /// Returns the changes that replace each row that mentions an erased key by one with nulls.
     pub fn blank(&self, mentions: &[Mention], stored: &Changes) -> Result<Changes, ArrowError> {
-        let mut columns = stored.rows.columns().to_vec();
-        let mut changed = BTreeSet::new();
-        let mut emptied = BTreeSet::new();
+        let Blanked { columns, changed, kept } =
+            self.remove_mentions(mentions, stored.rows.columns())?;
+        let schema = stored.rows.schema_ref();
+        let blanked = Changes::of(schema, columns, stored.weights.clone())?.take(&kept)?;
+        Changes::concat(schema, vec![retracted(stored.take(&changed)?), blanked])
+    }
+
+    /// Blanks all mentions in some columns.
+    pub fn remove_mentions(
+        &self,
+        mentions: &[Mention],
+        original: &[ArrayRef],
+    ) -> Result<Blanked, ArrowError> {
+        let mut columns = original.to_vec();
+        let mut found = Vec::new();
         for mention in mentions {
-            let found = self.remove_mention(mention, stored.rows.columns(), &mut columns)?;
-            for row in found.values().set_indices_u32() {
+            found.push((mention, self.remove_mention(mention, original, &mut columns)?));
+        }
+
+        // The witnesses are read last, because a match that is erased too has lost them.
+        let (mut changed, mut unmatched) = (BTreeSet::new(), BTreeSet::new());
+        for (mention, rows) in found {
+            for row in rows.values().set_indices_u32() {
                 changed.insert(row);
-                if mention.has_emptied(&columns, row as usize) {
-                    emptied.insert(row);
+                if mention.is_unmatched(&columns, row as usize) {
+                    unmatched.insert(row);
                 }
             }
         }
-
-        let schema = stored.rows.schema_ref();
-        let blanked = Changes::of(schema, columns, stored.weights.clone())?;
-        let blanked = blanked.take(&Vec::from_iter(&changed - &emptied))?;
-        Changes::concat(schema, vec![retracted(stored.take(&Vec::from_iter(changed))?), blanked])
+        let kept = Vec::from_iter(&changed - &unmatched);
+        Ok(Blanked { columns, changed: Vec::from_iter(changed), kept })
     }
 
     /// Blanks one mention, and returns which rows had it. The search reads the `original` columns,

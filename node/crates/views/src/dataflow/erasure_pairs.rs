@@ -115,7 +115,13 @@ impl Tracer<'_> {
             {
                 return Err(HAS_FREED);
             }
-            if shares && rows.reveals_own() {
+            let joined = scope.iter().filter(|_| unjoined.is_some()).flat_map(|it| &it.columns);
+            if shares && !has_both && rows.has_mentions() && rows.partial_key().is_some() {
+                // The rows have only a tenant of their own, which completes the mentioned keys.
+                for (column, value) in joined.filter(|_| !join.is_full()) {
+                    output.columns[*column] = *value;
+                }
+            } else if shares && rows.reveals_own() {
                 self.plan.effects.insert(ErasureEffect::Final);
                 for value in &mut rows.columns {
                     *value = without_scope(*value).shared_by(origin(*side));
@@ -123,15 +129,13 @@ impl Tracer<'_> {
                 if join.is_full() {
                     output.columns.fill(Value::Other.shared_by(origin(1 - *side)));
                 }
-                if let Some(scope) = scope.as_ref().filter(|_| unjoined.is_some()) {
-                    for (column, value) in &scope.columns {
-                        output.columns[*column] = match value.part_and_form() {
-                            Some((part, form)) if join.is_full() => {
-                                Value::Shared(origin(1 - *side), Share::Joined { part, form })
-                            }
-                            _ => *value,
-                        };
-                    }
+                for (column, value) in joined {
+                    output.columns[*column] = match value.part_and_form() {
+                        Some((part, form)) if join.is_full() => {
+                            Value::Shared(origin(1 - *side), Share::Joined { part, form })
+                        }
+                        _ => *value,
+                    };
                 }
             }
         }
@@ -150,11 +154,12 @@ impl Tracer<'_> {
             // The tenant of the other input completes a mentioned key only if it is joined.
             let ends_scope = has_both && !is_apart && sides[1 - side].1.reveals_own();
             for (own, value) in output.columns[start..].iter_mut().zip(shown) {
+                let value = if is_optional(*side) { made_optional(*value, id) } else { *value };
                 if unjoined.is_some() && value.origin().and_then(Origin::unjoined) == unjoined {
-                    *own = *value;
+                    *own = value;
                     continue;
                 }
-                let value = if ends_scope { without_scope(*value) } else { *value };
+                let value = if ends_scope { without_scope(value) } else { value };
                 let paired = |scope: &Scope| scope.paired(value, (*side, rows), is_optional(*side));
                 *own = if is_total {
                     value
@@ -169,6 +174,9 @@ impl Tracer<'_> {
             && !is_optional(*side)
         {
             add_equal_columns(join, *side, rows, &mut output);
+        }
+        if join.is_full() {
+            mark_witnesses(id, join, &mut output);
         }
         Ok(Some(output))
     }
@@ -211,6 +219,30 @@ fn without_scope(value: Value) -> Value {
     match value {
         Value::Shared(origin, share) => Value::Shared(origin.unscoped(), share),
         other => other,
+    }
+}
+
+/// Returns a value of an input that is optional in the outer join `id`.
+fn made_optional(value: Value, id: NodeId) -> Value {
+    match value {
+        Value::Shared(origin, share) if origin.node != id => {
+            Value::Shared(origin.optional(), share)
+        }
+        other => other,
+    }
+}
+
+/// Marks the columns in the output of the full join `id` that show whether a row has a match.
+fn mark_witnesses(id: NodeId, join: &Join, output: &mut Trace) {
+    for (side, witnesses) in join.witnesses.iter().enumerate() {
+        for column in witnesses {
+            let value = &mut output.columns[side * join.inputs[0].width + column];
+            if let Value::Shared(origin, share @ Share::Beside) = value
+                && origin.node == id
+            {
+                *share = Share::Witness;
+            }
+        }
     }
 }
 

@@ -63,6 +63,8 @@ pub enum ErasureEffect {
     Replaced,
     /// Rows of others that are final keep what they have computed, with a null for the key.
     Final,
+    /// Final rows of a full join stay with nulls, because they do not show if they had a match.
+    Unmatched,
     /// Other rows have read the erased ones, and the rows before those are freed.
     Neighbours,
     /// Rows with the key go from all inputs of a union.

@@ -175,25 +175,13 @@ impl Tracer<'_> {
     }
 
     pub(super) fn group(&mut self, id: NodeId, group: &Group, input: &Trace) -> Traced {
-        let merges = group.calls.iter().filter(|call| call.merged_sketches(input).is_some());
-        let sketches = Vec::from_iter(merges.map(|call| call.arguments.start));
         let origins = input.of(0..group.key_count()).whole_origins(&self.plan.listings);
-        if input.flow == Flow::Stored && !origins.is_empty() && sketches.is_empty() {
+        if input.flow == Flow::Stored && !origins.is_empty() {
             return self.regroup(id, group, input, &origins);
         }
 
         // A group takes every key for that of its row, except for those in sketches that it merges.
-        let mut rest = input.clone();
-        for column in &sketches {
-            rest.columns[*column] = Value::Other;
-        }
-
-        // A part of the key beside a sketch, such as its tenant, is that of all keys in it.
-        let is_scope = rest.partial_key().is_some() && !rest.has_mentions();
-        let mut owned = if is_scope { rest.owned() } else { input.owned() };
-        for column in sketches {
-            owned.columns[column] = input.columns[column];
-        }
+        let owned = input.owned_apart_from(&group.merged_sketches(input));
         let unmatched = input.of(0..group.key_count()).unmatched_parts(&self.plan);
         self.plan.kept_parts.extend(unmatched);
         let input = &owned;

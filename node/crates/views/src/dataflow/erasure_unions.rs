@@ -143,11 +143,11 @@ fn renumbered(union: NodeId, input: &Trace) -> Trace {
         let Value::Shared(origin, share) = *value else { return *value };
         let index = input.columns.iter().take_while(|it| it.origin() != Some(origin)).count();
 
-        // The sides of two full joins would then seem to share their tenants.
+        // The sides of two full joins would then seem to share their tenants and witnesses.
         let mut origins = input.columns.iter().filter_map(|it| it.origin());
         let is_one_of_two =
             origin.is_full() && origins.any(|it| it.is_full() && it.node != origin.node);
-        let origin = if is_one_of_two { origin.unscoped() } else { origin };
+        let origin = if is_one_of_two { origin.unscoped().optional() } else { origin };
         Value::Shared(Origin { node: union, index, ..origin }, share)
     }))
 }
@@ -160,6 +160,7 @@ fn united_value(inputs: &[&Trace], column: usize) -> Value {
         (true, true) if one.in_some_rows() != other.in_some_rows() => Value::Computed,
         (true, _) => one.in_some_rows(),
         (false, true) => other.in_some_rows(),
+        (false, false) if one.obscured() == other.obscured() => one.obscured(),
         (false, false) => Value::Other,
     });
     united.unwrap_or(Value::Other)

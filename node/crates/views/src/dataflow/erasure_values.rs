@@ -133,6 +133,12 @@ impl Call {
 }
 
 impl Group {
+    /// Returns the columns of the input that have the key in sketches which a call merges.
+    pub(super) fn merged_sketches(&self, input: &Trace) -> Vec<usize> {
+        let merges = self.calls.iter().filter(|call| call.merged_sketches(input).is_some());
+        merges.map(|call| call.arguments.start).collect()
+    }
+
     /// Returns the map that has the values of a call.
     pub(super) fn part_of(&self, call: usize) -> u16 {
         let own = &self.calls[call];

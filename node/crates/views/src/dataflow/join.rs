@@ -101,6 +101,8 @@ pub struct Join {
     /// True if a row that is shown unpaired is stored even if a null keeps it from matching, so
     /// that an erasure can retract it.
     pub stores_all: bool,
+    /// For each input, shown columns that are known to have a value in every match.
+    pub witnesses: [Vec<usize>; 2],
 }
 
 /// The place at which the deferred changes of an input go on.

@@ -370,6 +370,11 @@ impl Effect {
                      their counts, ranks and matches; an erased value leaves their lists, and \
                      becomes NULL elsewhere"
                 ),
+                ErasureEffect::Unmatched => format!(
+                    "view \"{name}\" cannot tell which final rows of its full join have had a \
+                     match, so it keeps or counts those of the erased events too, with NULL in \
+                     their columns"
+                ),
                 ErasureEffect::Neighbours => format!(
                     "view \"{name}\" has freed earlier rows, so none takes the place of an erased \
                      one in a lag, a frame or an ASOF JOIN; running totals and final rows keep \

@@ -8,6 +8,7 @@ use datafusion::logical_expr::{self as logical, Expr, ExprSchemable, JoinType, L
 
 use super::bounds::JoinSide;
 use super::builder::{Builder, Edge, operator_text, unstorable};
+use super::witnesses::witnesses;
 
 impl Builder<'_> {
     pub fn join(&mut self, plan: &LogicalPlan, join: &logical::Join) -> Result<Edge, SqlError> {
@@ -57,6 +58,7 @@ impl Builder<'_> {
             condition: condition.transpose()?,
             bands: if self.has_shards { None } else { self.bands(join)? },
             stores_all,
+            witnesses: [witnesses(join, &join.left), witnesses(join, &join.right)],
         };
         let has_bands = operator.bands.is_some();
         let note = if has_bands {

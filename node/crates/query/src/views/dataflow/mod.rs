@@ -48,6 +48,7 @@ pub(crate) mod temporal;
 mod text_fingerprint;
 mod timers;
 mod windows;
+mod witnesses;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
