@@ -1,5 +1,6 @@
 """One customer is erased from outer joins, and the rows that she had matched stay."""
 
+import re
 from functools import partial
 
 from changes.follower import files_with
@@ -188,6 +189,78 @@ class ErasedJoins(FoldCase):
         self.erase("orders")
         self.assert_exact(views, "SELECT cust, sum(cents) FROM # GROUP BY 1")
         until(lambda: not files_with(node, ANN))
+
+    def test_a_final_row_of_a_full_join_goes_only_if_it_has_had_no_match(self) -> None:
+        node = self.create_streams(Node(*FLAGS))
+        shown = f"{TENANT}, o.cust, r.cust AS rcust, coalesce(r.cents, o.cents) AS cents"
+        joined = f"FROM $o FULL JOIN $r {NEAR}"
+        totals = f"SELECT {TENANT}, o.cust, r.item, count(*), sum(r.cents) {joined}"
+        exact = {
+            "timed": f"SELECT {shown}, r.at {joined}",
+            "keyed": f"SELECT {shown}, r.item, coalesce(r.cents, 0) AS refund {joined}",
+            "totals": f"{totals} GROUP BY 1, 2, 3",
+        }
+        unsure = {"unsure": f"SELECT {shown} {joined}"}
+        for name, query in (exact | unsure).items():
+            node.sql(f"CREATE MATERIALIZED VIEW {name} {HORIZON} AS {over(query)}")
+        self.append("orders", [(1, ANN, 10, 1), (1, ANN, 20, 2), (1, "cy", 30, 4)])
+        self.append("refunds", [(1, None, 10, 100), (1, "bob", 30, 200)])
+        self.close_horizon()
+        self.expire()
+        notices = self.erase("orders")
+        self.assertEqual(re.findall(r'"(\w+)" cannot tell which final rows', notices), ["unsure"])
+        self.assert_exact(exact)
+        rows = [(None, None, 2), (None, None, 100), ("cy", "bob", 200)]
+        self.assert_rows(node, "SELECT cust, rcust, cents FROM unsure WHERE t = 1 ORDER BY 3", *rows)
+        until(lambda: not files_with(node, ANN))
+
+    def test_a_value_that_an_erasure_can_remove_proves_no_match(self) -> None:
+        node = self.create_streams(Node(*FLAGS))
+        window = "tumble(at, INTERVAL '1 hour')"
+        inputs = {
+            "lagged": "SELECT item, at, cents, coalesce(lag(cust) OVER (ORDER BY at, item), 'none')"
+            " AS who FROM refunds",
+            "least": f"SELECT item % 10 AS item, {window} AS at, max(cents) AS cents,"
+            " coalesce(min(cust), 'none') AS who FROM refunds GROUP BY 1, 2",
+        }
+        for name, rows in inputs.items():
+            node.sql(
+                f"CREATE MATERIALIZED VIEW {name} {HORIZON} AS SELECT o.cust, r.who, r.cents"
+                f" FROM orders o FULL JOIN ({rows}) r"
+                " ON o.item % 10 = r.item % 10 AND r.at BETWEEN o.at AND o.at + INTERVAL '1 minute'"
+            )
+        self.append("orders", [(1, ANN, 21, 1)])
+        self.append("refunds", [(1, ANN, 11, 1), (1, "bob", 21, 100)])
+        self.close_horizon()
+        self.expire()
+        for stream in ("refunds", "orders"):
+            node.sql(f"DELETE FROM {stream} WHERE cust = '{ANN}'")
+        for name in inputs:
+            self.assert_rows(node, f"SELECT * FROM {name} WHERE cents = 100", (None, None, 100))
+
+    def test_a_later_outer_join_keeps_the_event_that_her_unmatched_row_has_met(self) -> None:
+        node = self.create_streams(Node(*FLAGS))
+        node.sql(f"CREATE STREAM visits {COLUMNS} WITH (partitions = 1, event_time = 'at')")
+        pairs = (
+            f"(SELECT {TENANT}, o.cust, o.item, r.item AS refunded, coalesce(o.at, r.at) AS at"
+            f" FROM $o FULL JOIN $r {NEAR}) p"
+        )
+        views = {
+            kind: f"SELECT v.cents, p.t, p.cust, p.refunded FROM visits v {kind} JOIN {pairs}"
+            " ON p.item = v.item AND p.at BETWEEN v.at AND v.at + INTERVAL '1 minute'"
+            for kind in ("left", "full")
+        }
+        views["scope"] = views["left"].replace("p.t,", "v.tenant,") + " AND p.t = v.tenant"
+        for kind, query in views.items():
+            node.sql(f"CREATE MATERIALIZED VIEW {kind}s {HORIZON} AS {over(query)}")
+        self.append("orders", [(1, ANN, 10, 1)])
+        node.sql("INSERT INTO visits VALUES (1, 'bob', 10, 7, '2020-01-01 12:00Z')")
+        node.sql("INSERT INTO visits VALUES (9, 'clock', 0, 0, '2020-01-03 12:00Z')")
+        self.close_horizon()
+        self.expire()
+        self.erase("orders")
+        for kind in views:
+            self.assert_rows(node, f"SELECT cents, cust FROM {kind}s WHERE 0 < cents", (7, None))
 
     def test_a_full_join_on_the_key_finds_her_under_other_names(self) -> None:
         node = self.create_streams(Node(*FLAGS))

@@ -233,6 +233,22 @@ class Bounded(ShapeCase):
         for query in (COUNTERS, COUNTERS.replace("frequent", merged)):
             self.check(query, ("bob", 1), ("cy", 1), ("dan", 2), ("eve", 2))
 
+    def test_a_group_that_mentions_her_keeps_the_sketches_of_others(self) -> None:
+        windows = f"""(SELECT {START} AS start, min(customer) AS least, count(*) AS n,
+            top_k_state(customer, 9) AS v FROM orders GROUP BY 1) w"""
+        totals = "least, sum(n) AS n, top_k_merge(v, 9) AS top"
+        self.start(
+            frequent=f"{HORIZON} AS SELECT {totals} FROM {windows} GROUP BY 1",
+            hourly=f"""{HORIZON} AS SELECT date_trunc('hour', start) AS hour, {totals}
+                FROM {windows} GROUP BY 1, 2""",
+        )
+        self.erase()
+        self.check_disk()
+        counters = [("bob", 1), ("cy", 1), ("dan", 2), ("eve", 1)]
+        for view in ("frequent", "hourly"):
+            self.check(f"SELECT least, n FROM {view}", (None, 3), ("dan", 4))
+            self.check(COUNTERS.replace("frequent", view), *counters)
+
     def test_the_left_rows_of_a_join_outlast_their_match(self) -> None:
         pairs = """SELECT c.customer AS visitor, c.at, o.customer, coalesce(o.cents, 0) AS cents
           FROM clicks c LEFT JOIN orders o
