@@ -7,7 +7,7 @@ node:
     node3: { ansible_host: 10.0.0.13, node_zone: rack-c }
   vars:
     ansible_user: admin
-    node_package: alluvium_0.1.0_amd64.deb
+    node_package: alluvium_0.2.0_amd64.deb
     # Declares the network trusted. To use TLS instead, set:
     # node_certs_dir: /etc/alluvium/certs
     # node_admin_password_file: /etc/alluvium/admin.password

@@ -25,7 +25,7 @@ RUN cargo auditable build --locked --package alluvium \
     && deploy/rootfs.sh "${CARGO_TARGET_DIR:-target}/debug/alluvium" /image
 
 FROM ${BASE}
-ARG VERSION=0.1.0
+ARG VERSION=0.2.0
 LABEL org.opencontainers.image.title="Alluvium" \
       org.opencontainers.image.description="Event log with SQL queries and materialized views" \
       org.opencontainers.image.licenses="Apache-2.0" \

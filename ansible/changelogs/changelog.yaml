@@ -6,3 +6,8 @@ releases:
     changes:
       release_summary: >-
         Install, restart, upgrade, scale out, decommission and uninstall nodes; certificates, backups.
+  0.2.0:
+    release_date: "2027-01-04"
+    changes:
+      release_summary: >-
+        The version follows that of Alluvium. The roles and their variables are unchanged.

@@ -48,10 +48,10 @@ say 'a host'
 "$hosts" "$work" up 1
 cp "$package" "$work/host1/tree/var/tmp/alluvium.deb"
 # The documented commands run on the host, in the directory with the package.
-cp "$package" "$work/host1/tree/var/tmp/alluvium_0.1.0_amd64.deb"
+cp "$package" "$work/host1/tree/var/tmp/alluvium_0.2.0_amd64.deb"
 sudo() { on "cd /var/tmp && sudo $*"; }
 alluvium() { on alluvium "$@"; }
-walk 'sudo dpkg --install ./alluvium_0.1.0_amd64.deb' > /dev/null
+walk 'sudo dpkg --install ./alluvium_0.2.0_amd64.deb' > /dev/null
 on systemctl --quiet is-active alluvium && fail 'the package starts a node'
 [ "$(on stat --format %U:%G:%a /etc/alluvium/alluvium.toml)" = root:alluvium:640 ] \
     || fail 'the configuration has the wrong owner or mode'

@@ -20,4 +20,4 @@ resources:
 # No public registry has the image. Push it to your own, and add that name here as `newName`.
 images:
   - name: alluvium
-    newTag: 0.1.0
+    newTag: 0.2.0
