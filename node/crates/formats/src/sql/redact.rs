@@ -1,6 +1,10 @@
-//! Removes passwords from statements before they are displayed or logged.
+//! Removes passwords and other values from statements before they are displayed or logged.
 
 use std::borrow::Cow;
+
+use sqlparser::tokenizer::Token;
+
+use super::script;
 
 const WORDS: [&str; 2] = ["password", "secret"];
 
@@ -20,6 +24,22 @@ pub fn redacted(sql: &str) -> Cow<'_, str> {
     }
 }
 
+/// Returns the first two words of a statement. It leaves out comments, and ends before a literal.
+#[must_use]
+pub fn kind(sql: &str) -> String {
+    let tokens = script::tokenize(sql).unwrap_or_default();
+    let tokens = tokens.iter().map(|it| &it.token);
+    let words = tokens.filter(|it| !matches!(it, Token::Whitespace(_) | Token::LParen));
+    let words = words.take(2).map_while(|token| match token {
+        Token::Word(word) if word.quote_style.is_none() => {
+            Some(word.value.to_uppercase().chars().take(20).collect())
+        }
+        Token::Mul => Some("*".to_owned()),
+        _ => None,
+    });
+    words.collect::<Vec<String>>().join(" ")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -31,5 +51,21 @@ mod tests {
         assert_eq!(redacted("CREATE SECRET password AS 'hunter2'"), "CREATE SECRET '…'");
         assert_eq!(redacted("SELECT é"), "SELECT é");
         assert!(!redacted("é CREATE USER x PASSWORD/**/'hunter2").contains("hunter2"));
+    }
+
+    #[test]
+    fn the_kind_of_a_statement_has_no_value_or_comment() {
+        for (sql, expected) in [
+            ("password'secret' x", "PASSWORD"),
+            ("select 'ann@example.com' FROM s", "SELECT"),
+            ("SELECT 4111111111 FROM s", "SELECT"),
+            ("SELECT lower('Ann') FROM s", "SELECT LOWER"),
+            ("(SELECT $$Ann$$ FROM s)", "SELECT"),
+            ("VALUES('Ann')", "VALUES"),
+            ("/* for Ann */ DELETE -- of Ann\n FROM s", "DELETE FROM"),
+            ("SELECT * FROM s", "SELECT *"),
+        ] {
+            assert_eq!(kind(sql), expected, "{sql}");
+        }
     }
 }

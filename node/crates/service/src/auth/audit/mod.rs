@@ -21,7 +21,7 @@ use alluvium_base::metrics::Metrics;
 use alluvium_core::ids::NodeId;
 use alluvium_core::meta::access::ADMIN;
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_formats::sql::redact::redacted;
+use alluvium_formats::sql::redact::{kind, redacted};
 use alluvium_query::{CommandTag, ErrorKind, SqlError};
 use serde_json::json;
 
@@ -240,13 +240,6 @@ fn plain(name: &str) -> String {
     name.chars().filter(char::is_ascii_graphic).take(63).collect()
 }
 
-/// Returns the first two words of a statement, with passwords redacted.
-fn kind(sql: &str) -> String {
-    let words = sql.split_whitespace().take(2).map(str::to_uppercase);
-    let words: Vec<String> = words.map(|word| word.chars().take(20).collect()).collect();
-    redacted(&words.join(" ")).into_owned()
-}
-
 /// Returns a short hash that identifies a statement without revealing its text.
 fn hash(sql: &str) -> String {
     let sum = alluvium_base::crypto::sha256(redacted(sql).as_bytes());
@@ -287,6 +280,5 @@ mod tests {
         let one = hash("CREATE USER a PASSWORD 'x'");
         assert_eq!(one, hash("CREATE USER a PASSWORD 'y'"));
         assert_ne!(one, hash("CREATE USER b PASSWORD 'x'"));
-        assert_eq!(kind("password'secret' x"), "PASSWORD '…'");
     }
 }
