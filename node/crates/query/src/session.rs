@@ -44,6 +44,7 @@ use crate::optimizer::filter_pushdown::UnambiguousFilterPushdown;
 use crate::optimizer::join_keys::DynamicFilters;
 use crate::optimizer::missing_sorts::MissingSorts;
 use crate::optimizer::topk_pushdown::TopKPushdown;
+use crate::optimizer::values_subqueries::ValuesSubqueries;
 use crate::scan::segments::store_url;
 
 /// The most spill files that a sort merges at once. Without a limit, the merge reserves all free
@@ -170,6 +171,7 @@ fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
     rules.push(Arc::new(RemoteAggregates));
     rules.insert(0, Arc::new(SeparateInLists));
     rules.insert(0, Arc::new(ConditionalArguments));
+    rules.insert(0, Arc::new(ValuesSubqueries));
     rules.into_iter().map(guard::logical).collect()
 }
 

@@ -1,4 +1,4 @@
-//! Optimizer rules that make plans faster or easier to cancel without changing their results.
+//! Optimizer rules that make plans executable, faster or easier to cancel. None changes a result.
 //!
 //! The `session` module registers them and explains their order.
 
@@ -18,6 +18,7 @@ pub(crate) mod missing_sorts;
 pub(crate) mod runtime_filter;
 pub(crate) mod selective_scans;
 pub(crate) mod topk_pushdown;
+pub(crate) mod values_subqueries;
 
 use std::sync::Arc;
 

@@ -20,7 +20,7 @@ use datafusion::logical_expr::{DmlStatement, LogicalPlan};
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast;
 
-use super::{insert_subqueries, insert_texts, insert_times};
+use super::{insert_texts, insert_times};
 use crate::catalog::Tables;
 use crate::context::appends::Appends;
 use crate::context::insert_columns::{Defaulted, check_identities};
@@ -91,7 +91,6 @@ pub(crate) async fn run_source(
     // Remove the casts that DataFusion would get wrong: numbers to times, and text to bytes.
     let schema = &stream.definition.schema;
     let input = insert_texts::keep_texts(&insert_times::rewrite(&statement.input, schema)?)?;
-    let input = insert_subqueries::rewrite(input)?;
     let source = context.execute(None, &pinned, &planning, &input, CommandTag::Select).await?;
     Ok(QueryResult { batches: insert_texts::read_bytes(source.batches, schema), ..source })
 }

@@ -7,7 +7,6 @@ pub mod delete;
 pub(crate) mod growth;
 pub(crate) mod insert;
 pub(crate) mod insert_literals;
-mod insert_subqueries;
 mod insert_texts;
 mod insert_times;
 pub(crate) mod update;

@@ -1,28 +1,46 @@
-//! Lets the `VALUES` lists of an `INSERT` have scalar subqueries.
+//! Lets `VALUES` lists have scalar subqueries.
 //!
 //! DataFusion evaluates a list while it plans, before any subquery has run. A cell with a subquery
 //! therefore moves to a projection above the list. Unlike a union, that keeps the order of rows.
 
 use std::sync::Arc;
 
-use alluvium_sql::tree::{PlanTree, Tree};
+use alluvium_sql::tree::Tree;
 use arrow::datatypes::{DataType, Field, Schema};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{Column, DFSchema, Result, ScalarValue};
 use datafusion::logical_expr::{Case, Expr, LogicalPlan, Projection, Values, lit};
+use datafusion::optimizer::optimizer::ApplyOrder;
+use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
 
 /// The column that numbers the rows of a list.
 const ROW: &str = "row#";
 
-/// Rewrites the lists in the input of an `INSERT`.
-pub(super) fn rewrite(input: LogicalPlan) -> Result<LogicalPlan> {
-    let rewritten = input.rewrite_all_up(|node| match node {
-        LogicalPlan::Values(list) if list.values.iter().flatten().any(has_subquery) => {
-            lift(list).map(Transformed::yes)
+/// Rewrites those lists. It runs first, so that the other rules plan the moved subqueries.
+#[derive(Debug)]
+pub(crate) struct ValuesSubqueries;
+
+impl OptimizerRule for ValuesSubqueries {
+    fn name(&self) -> &str {
+        "values_subqueries"
+    }
+
+    fn apply_order(&self) -> Option<ApplyOrder> {
+        Some(ApplyOrder::BottomUp)
+    }
+
+    fn rewrite(
+        &self,
+        plan: LogicalPlan,
+        _config: &dyn OptimizerConfig,
+    ) -> Result<Transformed<LogicalPlan>> {
+        match plan {
+            LogicalPlan::Values(list) if list.values.iter().flatten().any(has_subquery) => {
+                lift(list).map(Transformed::yes)
+            }
+            other => Ok(Transformed::no(other)),
         }
-        other => Ok(Transformed::no(other)),
-    })?;
-    Ok(rewritten.data)
+    }
 }
 
 fn has_subquery(cell: &Expr) -> bool {
