@@ -85,8 +85,9 @@ class Enforcement(Case):
     def test_loads_obey_the_constraints(self):
         node = self.nodes[0]
         self.assertIsNone(post(node, "u", {"mail": "a"}, {"mail": "b"}))
-        self.assertIn("u_mail_key", post(node, "u", {"mail": "c"}, {"mail": "a"}))
-        self.assertIn("u_n_check", post(node, "u", {"id": 9, "n": 0}))
+        self.assertRegex(post(node, "u", {"mail": "c"}, {"mail": "a"}), "23505.*u_mail_key")
+        self.assertRegex(post(node, "u", {"id": 9, "n": 0}), "23514.*u_n_check")
+        self.assertIn("22023", post(node, "u", {"id": "duplicate key value"}))
         self.assertIsNone(post(node, "u", {"id": 1, "_deleted": True}, {"id": 2, "mail": "a"}))
         for row, state in [("a\t1", "23505"), ("d\t0", "23514")]:
             copy = self.b.cursor().copy("COPY u (mail, n) FROM STDIN")

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use alluvium_query::{ErrorKind, Kept, SqlError};
+use alluvium_query::{ErrorKind, Kept, SqlError, SqlState};
 use alluvium_runtime::error::{AppendError, RETRY_AFTER};
 use alluvium_service::append::producers::ProducerError;
 use alluvium_service::auth::AuthError;
@@ -139,7 +139,7 @@ impl Failure {
         let soon = Some(RETRY_AFTER);
         let (status, code, retry_after) = match error {
             AppendError::UnknownStream { .. } => (StatusCode::NOT_FOUND, "42P01", None),
-            AppendError::Invalid(_) => (StatusCode::BAD_REQUEST, "22023", None),
+            AppendError::Invalid(_) => (StatusCode::BAD_REQUEST, invalid_rows_code(error), None),
             AppendError::Denied { .. } => (StatusCode::FORBIDDEN, "42501", None),
             AppendError::Busy { .. } => (StatusCode::TOO_MANY_REQUESTS, "53400", soon),
             AppendError::OverQuota { retry_after } => {
@@ -194,6 +194,14 @@ impl Failure {
             error["retry_after_ms"] = json!(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX));
         }
         json!({ "error": error })
+    }
+}
+
+/// Returns the SQLSTATE of refused rows. Only a violated constraint has one of its own.
+fn invalid_rows_code(error: &AppendError) -> &'static str {
+    match SqlError::invalid(error.to_string()).classified().state() {
+        state @ (SqlState::UniqueViolation | SqlState::CheckViolation) => state.code(),
+        _ => SqlState::InvalidParameterValue.code(),
     }
 }
 
