@@ -288,6 +288,33 @@ def tail(console):
     console.refusals -= 1
 
 
+def tail_rows(console):
+    section("a view without an aggregate is watched, with its equal rows")
+    page = console.page
+
+    def run(*statements):
+        for sql in statements:
+            assert status_of("POST", "/v1/sql", {}, sql) == 200, sql
+
+    run(
+        "CREATE TABLE bikes (id INT PRIMARY KEY, colour TEXT)",
+        "INSERT INTO bikes VALUES (1, 'red'), (2, 'red'), (3, 'red'), (4, 'blue')",
+        "CREATE MATERIALIZED VIEW colours AS SELECT colour FROM bikes",
+    )
+    console.open("tables")
+    view = page.locator('[aria-label="Views"] tr', has_text="colours")
+    expect(view.locator('[data-name="Source"]')).to_have_text("bikes")
+    view.get_by_role("link", name="Watch").click()
+    shown = page.locator('[aria-label="Groups"] tbody tr')
+    copies = shown.filter(has_text="red").locator('[data-name="Copies"]')
+    expect(copies).to_have_text("3")
+    run("DELETE FROM bikes WHERE id IN (3, 4)")
+    expect(copies).to_have_text("2")
+    expect(shown).to_have_count(1)
+    page.get_by_role("button", name="Stop").click()
+    run("DROP MATERIALIZED VIEW colours", "DROP TABLE bikes")
+
+
 def run_elsewhere(name, ask, seen):
     """Asks in a thread; what it was told is kept."""
 
@@ -407,6 +434,7 @@ def main():
         history(console)
         tables(console)
         tail(console)
+        tail_rows(console)
         queries(console, other)
         overview(console)
         consoles = [console, other, phone(browser)]

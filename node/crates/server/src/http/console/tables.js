@@ -6,6 +6,7 @@ import { bytes, count, duration, rate, tableName } from "./format.js";
 import { sparkline } from "./chart.js";
 import * as columns from "./columns.js";
 import { EXAMPLE } from "./cluster.js";
+import { isWatchable } from "./tail.js";
 
 const STREAMS = "SELECT * FROM system.streams ORDER BY name";
 // Offsets only grow, whatever retention takes away: rates follow from them.
@@ -47,8 +48,10 @@ export function show(body, signal, name) {
   fill(body, trouble, streams, views);
   poll(signal, POLL_MS, async () => {
     try {
-      const [listed, ends, followed] =
-        await Promise.all([STREAMS, ENDS, VIEWS].map((sql) => rows(sql, signal)));
+      const [listed, ends, states, definitions] =
+        await Promise.all([STREAMS, ENDS, VIEWS, "SHOW VIEWS"].map((sql) => rows(sql, signal)));
+      const defined = new Map(definitions.map((view) => [view.name, view]));
+      const followed = states.map((row) => ({ ...defined.get(row.view), ...row }));
       const endOf = new Map(ends.map((row) => [row.stream, row.ends]));
       const rateOfStream = new Map(listed.map((row) =>
         [row.name, rateOf(`stream ${row.name}`, Number(endOf.get(row.name) ?? 0))]));
@@ -108,6 +111,11 @@ function viewState(row) {
   return badge(row.state, kind);
 }
 
+function source(row) {
+  if (!row.reads) return row.stream ?? "–";
+  return row.materialized ? row.reads : `${row.reads}, at query time`;
+}
+
 function lag(row) {
   if (row.lag_events === 0) return h("span", { class: "good-text" }, "none");
   return `${count(row.lag_events)} events, ${duration(row.lag_ms)}`;
@@ -125,10 +133,10 @@ function showViews(followed, listed, rateOfView) {
   return section("Views", "Maintained from this node's log",
     table("Views", [
       { name: "View", class: "lead",
-        cell: (row) => named(row.view, row.stream && watchLink(row.view)) },
+        cell: (row) => named(row.view, isWatchable(row) && watchLink(row.view)) },
       { name: "State", cell: (row) => [viewState(row),
         row.last_error && h("p", { class: "trouble small" }, row.last_error)] },
-      { name: "Source", class: "words", cell: (row) => row.stream ?? "other views, at query time" },
+      { name: "Source", class: "words", cell: source },
       { name: "Partial groups", number: true, cell: (row) => count(row.groups),
         title: "A group counts once in each partition that has events for it. Columns shows the "
           + "view's number of rows." },

@@ -1,10 +1,8 @@
-// A view as it changes: its groups as they are, and the last changes on top.
+// A view as it changes: its groups or rows as they are, and the last changes on top.
 
 import { follow, rows } from "./api.js";
 import { badge, empty, fill, h, table } from "./dom.js";
 import { asOf, count, isNumber, rate, tableName, value } from "./format.js";
-
-const VIEWS = "SELECT DISTINCT view FROM system.views WHERE stream IS NOT NULL ORDER BY view";
 
 // Groups that the page keeps, and those of them that it shows.
 const KEPT_MAX = 10_000;
@@ -18,11 +16,14 @@ const AGAIN_MS = 1500;
 // What the node says while it starts, or while a partition has no owner.
 const NOT_NOW = "57P03";
 
+// Returns true for a row of SHOW VIEWS whose view can have subscribers.
+export const isWatchable = (view) => view.materialized && Boolean(view.reads);
+
 export async function show(body, signal, begin) {
   fill(body, h("p", { class: "wait" }, "Loading …"));
   let names;
   try {
-    names = (await rows(VIEWS, signal)).map((row) => row.view);
+    names = (await rows("SHOW VIEWS", signal)).filter(isWatchable).map((view) => view.name);
   } catch (error) {
     if (error.name !== "AbortError") fill(body, h("p", { class: "trouble" }, error.message));
     return;
@@ -100,7 +101,9 @@ class Tail {
         if (error.code === NOT_NOW) reason = error.message;
       }
       fill(this.trouble, h("p", { class: "note" }, `${reason}; reconnecting …`));
-      if (this.asOf) from = `${asOf(this.asOf)}@${this.life}`;
+      // A row that arrived after the last frontier would count twice, unlike a group.
+      if (!this.byGroups && this.isPartial) Object.assign(this, { groups: new Map(), asOf: null });
+      from = this.asOf ? `${asOf(this.asOf)}@${this.life}` : "snapshot";
       await new Promise((again) => setTimeout(again, AGAIN_MS));
     }
   }
@@ -110,15 +113,22 @@ class Tail {
       fill(this.trouble);
       this.columns = said.columns.filter((column) => column.name !== "_change");
       this.keys = this.columns.filter((column) => column.key);
+      this.byGroups = said.by_groups;
     } else if (kind === "changes") {
       const now = performance.now();
+      const former = new Map();
       for (const row of said.rows) {
         const key = JSON.stringify(this.keys.map((column) => row[column.name] ?? null));
         const old = this.groups.get(key);
+        if (old) former.set(key, old.row);
+        // An upsert replaces a group, but adds a copy to equal rows.
+        const others = this.byGroups ? 0 : old?.copies ?? 0;
+        const copies = others + (row._change === "upsert" ? 1 : -1);
         // What is put in again is the last one: the order of the map is that of the changes.
         this.groups.delete(key);
-        if (row._change === "upsert") this.groups.set(key, { row, old: old?.row, at: now });
+        if (0 < copies) this.groups.set(key, { row, old: former.get(key), at: now, copies });
       }
+      this.isPartial = !said.as_of;
       if (said.rows.length !== 0 && this.asOf) {
         this.changes += said.rows.length;
         this.times.push([now, said.rows.length]);
@@ -139,7 +149,8 @@ class Tail {
     if (!this.isOld && before === 0 && this.following) return;
     const rows = this.times.reduce((sum, [, some]) => sum + some, 0);
     fill(this.status, badge(this.following ? "live" : "stopped", this.following ? "good" : "warn"),
-      h("span", {}, h("b", {}, count(this.groups.size)), " groups"),
+      h("span", {}, h("b", {}, count(this.groups.size)),
+        this.byGroups === false ? " distinct rows" : " groups"),
       h("span", {}, h("b", {}, count(this.changes)), " changes"),
       h("span", {}, h("b", {}, rate(rows / 5))),
       this.asOf && h("span", {}, "as of ", h("b", { class: "mono" }, asOf(this.asOf))));
@@ -169,6 +180,9 @@ class Tail {
           one === null || one === undefined ? "null" : value(one));
       },
     }));
+    if (groups.some((group) => 1 < group.copies)) {
+      columns.push({ name: "Copies", number: true, cell: (group) => count(group.copies) });
+    }
     const left = this.groups.size - groups.length;
     return [table("Groups", columns, groups, (group) => ({ class: isNew(group) && "fresh" })),
       0 < left && h("p", { class: "note" }, `${count(left)} more groups changed earlier; `
