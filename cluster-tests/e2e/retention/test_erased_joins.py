@@ -211,7 +211,8 @@ class ErasedJoins(FoldCase):
         self.assertEqual(re.findall(r'"(\w+)" cannot tell which final rows', notices), ["unsure"])
         self.assert_exact(exact)
         rows = [(None, None, 2), (None, None, 100), ("cy", "bob", 200)]
-        self.assert_rows(node, "SELECT cust, rcust, cents FROM unsure WHERE t = 1 ORDER BY 3", *rows)
+        read = "SELECT cust, rcust, cents FROM unsure WHERE t = 1 ORDER BY 3"
+        self.assert_rows(node, read, *rows)
         until(lambda: not files_with(node, ANN))
 
     def test_a_value_that_an_erasure_can_remove_proves_no_match(self) -> None:

@@ -125,6 +125,8 @@ AGGREGATES = {
     "hidden_buyers": CHOSEN_BUYERS.replace("item = 1", "item = 2"),
 }
 PAIRS = "a.t, a.c, b.t AS u, b.c AS d"
+MERGED = "coalesce(a.t, b.t) AS t, a.c, b.c AS d"
+NAMED = "SELECT * FROM $ WHERE c IS NOT NULL OR d IS NOT NULL"
 FORMS: Views = {
     **{name: (f"AS {query}", ALL) for name, query in AGGREGATES.items()},
     **{f"{name}_rows": (DATAFLOW + query, ALL) for name, query in AGGREGATES.items()},
@@ -143,8 +145,11 @@ FORMS: Views = {
         ALL,
     ),
     "predecessors": (preceded("$"), ALL),
-    "full_predecessors": (preceded("$", kind="FULL"), ALL),
-    "full_using": (preceded("$", "coalesce(a.t, b.t) AS t, a.c, b.c AS d", "FULL"), ALL),
+    "full_predecessors": (preceded("$", "a.t, a.c, b.c AS d, b.at", "FULL"), ALL),
+    "full_using": (preceded("$", f"{MERGED}, a.at, b.at AS earlier", "FULL"), ALL),
+    # Without a witness, her unmatched rows stay with nulls.
+    "unsure_predecessors": (preceded("$", kind="FULL"), NAMED),
+    "unsure_using": (preceded("$", MERGED, "FULL"), NAMED),
     "pairs": (paired(PAIRS), ALL),
     "triples": (
         paired(f"{PAIRS}, x.t AS v, x.c AS e", " JOIN o x ON x.item = a.item AND x.at = b.at"),
