@@ -23,6 +23,16 @@ ADVICE = [
         "CREATE OR REPLACE FUNCTION sq(x float8) RETURNS float8 RETURN x * x",
     ),
     (
+        "SUBSCRIBE TO e WHERE id IN (SELECT 1)",
+        "put the subquery into a materialized view",
+        "CREATE MATERIALIZED VIEW known AS SELECT id FROM e WHERE id IN (SELECT id FROM t)",
+    ),
+    (
+        "CREATE TABLE versioned (id int PRIMARY KEY) WITH (history_ = '1 hour')",
+        'did you mean "history"',
+        "CREATE TABLE versioned (id int PRIMARY KEY) WITH (history = '1 hour')",
+    ),
+    (
         "SELECT sq(random())",
         "compute it in a subquery in FROM",
         "SELECT sq(r) FROM (SELECT random() AS r) s",
@@ -160,6 +170,15 @@ class Messages(unittest.TestCase):
             for message in [*errors, notice]:
                 with self.subTest(message):
                     self.assertNotRegex(message, UNCLEAR_WORDS)
+
+    def test_cancelling_a_first_build_says_that_the_view_is_dropped(self):
+        with Node() as node:
+            node.sql("CREATE STREAM zeros (n INT)")
+            node.sql("INSERT INTO zeros VALUES (0)")
+            node.sql("""CREATE MATERIALIZED VIEW stuck WITH (on_error = 'park') AS
+                SELECT sum(1 / n) FROM zeros""")
+            self.assertIn('"stuck" is dropped', node.noticed("CANCEL VIEW stuck")[1])
+            self.assertEqual(node.sql("SHOW VIEWS"), [])
 
     def test_the_reason_for_a_quarantined_row_names_types_in_sql(self):
         with Node() as node:

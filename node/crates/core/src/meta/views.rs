@@ -254,7 +254,7 @@ impl Views {
         if entry.is_inheriting() {
             let reason = format!(
                 "view \"{name}\" is following a DELETE, which cannot be cancelled; wait for it, \
-                 or give up the view and its history with DROP VIEW"
+                 or give up the view and its history with DROP MATERIALIZED VIEW"
             );
             return MetaOutcome::Invalid { reason };
         }

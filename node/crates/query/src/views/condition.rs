@@ -41,7 +41,12 @@ impl ViewCompiler {
         let schema = DFSchema::try_from(SchemaRef::clone(columns))?;
         let state = alluvium_dialect::condition_state(self.base())?;
         let condition = alluvium_dialect::condition(&state, sql, parameters, &schema)?;
-        validation::no_subqueries([&condition])?;
+        validation::no_subqueries([&condition]).map_err(|_| {
+            SqlError::unsupported(
+                "a subscription's condition cannot have a subquery: put the subquery into a \
+                 materialized view, and subscribe to that",
+            )
+        })?;
         validation::deterministic_expression(&condition)?;
         let found = condition.get_type(&schema)?;
         if !matches!(found, DataType::Boolean | DataType::Null) {

@@ -59,6 +59,7 @@ async fn expressions_that_take_exponential_time_or_overflow_the_stack_are_refuse
     let world = world().await;
     for (expression, expected) in [
         (nested("ARRAY[@]", 60, "1"), "nested too deeply"),
+        (nested("(@)", 60, "1"), "nested too deeply"),
         (nested("CAST(@ AS BIGINT)", 40, "k k"), "syntax error inside"),
         (nested("(@ BETWEEN false AND b)", 23, "b"), "too complex"),
         (nested("coalesce(@, k)", 23, "k"), "too complex"),

@@ -221,8 +221,11 @@ pub enum ViewAccessError {
         /// The view's name.
         view: String,
     },
-    /// The view was dropped or replaced during the request.
-    #[error("view \"{view}\" was dropped or replaced, or its table was altered; subscribe again")]
+    /// The view was dropped, replaced or built again during the request.
+    #[error(
+        "view \"{view}\" was dropped or replaced, or built again as after a DELETE, or its table \
+         was altered; subscribe again"
+    )]
     Ended {
         /// The view's name.
         view: String,

@@ -5,6 +5,7 @@ use std::sync::LazyLock;
 use alluvium_formats::suggest;
 use datafusion::common::SchemaError;
 use datafusion::error::DataFusionError;
+use datafusion::sql::sqlparser::parser::ParserError;
 use parquet::errors::ParquetError;
 use regex::Regex;
 
@@ -22,6 +23,12 @@ pub(super) fn translate(error: &DataFusionError) -> SqlError {
             Some(first) => translate(first),
             None => SqlError::internal("DataFusion reported an empty list of errors"),
         },
+        DataFusionError::SQL(parser, _) if **parser == ParserError::RecursionLimitExceeded => {
+            SqlError::syntax(
+                "the statement is nested too deeply; remove parentheses, or move subqueries into \
+                 a WITH clause",
+            )
+        }
         DataFusionError::SQL(parser, _) => {
             SqlError::syntax(plain(&parser.to_string())).classified()
         }

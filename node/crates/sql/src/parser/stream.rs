@@ -430,7 +430,10 @@ pub fn set_option(
         // These depend on one another, so `input_policy` reads them together.
         _ if INPUT_OPTIONS.contains(&key) => {}
         _ => {
-            let known = [OPTIONS.as_slice(), &INPUT_OPTIONS].concat();
+            let mut known = [OPTIONS.as_slice(), &INPUT_OPTIONS].concat();
+            if definition.schema.is_table() {
+                known.push("history");
+            }
             let hint = suggest::hint(key, known.iter().copied());
             return Err(SqlError::invalid(format!(
                 "\"{key}\" is not an option of a stream{hint}; options are {}",

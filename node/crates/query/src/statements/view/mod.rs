@@ -362,6 +362,9 @@ async fn change(
         }
     };
     context.host.change_view(name, change).await?;
+    if tag == CommandTag::CancelView && context.host.views().get(name).is_none() {
+        notices.push(format!("view \"{name}\" is dropped, because this was its first build"));
+    }
     if is_replanned {
         notices.extend(Box::pin(stored_plans::store_new(context, name)).await);
     }

@@ -1,6 +1,6 @@
 //! Checks that query results over real events equal DuckDB's.
 //!
-//! The statements are in `slt/*.slt` and `examples/*/queries.sql`. `slt/duckdb.py` generated the
+//! The statements are in `slt/*.slt` and `examples/*/questions.sql`. `slt/duckdb.py` generated the
 //! expected results from the same rows. The engine runs them with the events in the tail, in
 //! segments, in both, and partly on another node. All files run, and differences are listed at the
 //! end.
