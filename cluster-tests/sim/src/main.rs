@@ -22,7 +22,7 @@ Group mutants:
 Cluster mutants:
     catalogue-alone-removes no-learners former-owner-believed owner-not-asked
     token-drawn-again nobody-plans moved-overlooked ack-before-sync
-    duplicate-not-recognised identity-reused zones-untold silence-overlooked
+    duplicate-not-recognised identity-reused zones-untold silence-overlooked damage-ignored
 Transaction mutants:
     own-clock-trusted closed-time-not-sent ceiling-forgotten close-unconfirmed
     close-ignores-proposals close-ignores-bids appends-ignore-bids bids-ignored
