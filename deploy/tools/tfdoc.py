@@ -35,6 +35,8 @@ def default_of(variable):
     if "default" not in variable:
         return ""
     value = variable["default"]
+    if value is None:
+        return "`null`"
     if isinstance(value, str):
         return f'`"{bare(value)}"`'
     if isinstance(value, bool):

@@ -28,6 +28,7 @@ module "aws" {
   package_sha256  = var.package_sha256
   admin_cidrs     = var.admin_cidrs
   rolling_change  = var.rolling_change
+  extra_config    = var.extra_config
   trusted_network = true
 }
 
@@ -45,5 +46,6 @@ module "azure" {
   ssh_public_key  = var.ssh_public_key
   admin_cidrs     = var.admin_cidrs
   rolling_change  = var.rolling_change
+  extra_config    = var.extra_config
   trusted_network = true
 }

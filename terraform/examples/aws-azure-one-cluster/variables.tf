@@ -42,3 +42,9 @@ variable "rolling_change" {
   type        = bool
   default     = false
 }
+
+variable "extra_config" {
+  description = "Additional configuration keys, such as { transaction_timeout = \"1m\" }."
+  type        = map(string)
+  default     = {}
+}

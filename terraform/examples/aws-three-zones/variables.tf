@@ -103,3 +103,9 @@ variable "kafka" {
   type        = bool
   default     = false
 }
+
+variable "extra_config" {
+  description = "Additional configuration keys, such as { transaction_timeout = \"1m\" }."
+  type        = map(string)
+  default     = {}
+}

@@ -26,4 +26,5 @@ module "alluvium" {
   backup_schedule      = var.backup_schedule
   connect_allow        = var.connect_allow
   kafka                = var.kafka
+  extra_config         = var.extra_config
 }

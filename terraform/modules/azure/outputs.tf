@@ -29,7 +29,7 @@ output "nodes" {
 }
 
 output "client_endpoint" {
-  description = "Address of the load balancer, which routes port 7400 to the nodes that are ready."
+  description = "Address of the load balancer, which routes the client ports to the nodes that are ready."
   value       = azurerm_lb.clients.frontend_ip_configuration[0].private_ip_address
 }
 

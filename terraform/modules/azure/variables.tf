@@ -146,7 +146,7 @@ variable "tags" {
 }
 
 variable "package_architecture" {
-  description = "Architecture of the package: amd64 or arm64. Defaults to arm64 if `package_url` contains `_arm64.deb`, and otherwise to amd64."
+  description = "Architecture of the package: amd64 or arm64. Defaults to arm64 if `package_url` contains `_arm64.deb`, to the machine's if that is empty, and otherwise to amd64."
   type        = string
   default     = ""
   validation {
