@@ -96,5 +96,7 @@ async function sendFailures() {
 
 async function eraseClient() {
   await db.query("DELETE FROM logs.access WHERE client = $1", [CLIENT]);
+  const addresses = `regexp_split_to_array("row", '[^0-9.]+')`;
+  await db.query(`DELETE FROM logs.unparsed WHERE $1 = ANY (${addresses})`, [CLIENT]);
   return `The requests of ${CLIENT} are erased, and so is their effect on every view.`;
 }

@@ -26,6 +26,9 @@ CREATE STREAM logs.syslog (
 ) WITH (event_time = 'at', retention = '30 days', local_retention = '1 day',
         dead_letters = 'logs.unparsed');
 
+-- The option `dead_letters` has created this stream, without a retention.
+ALTER STREAM logs.unparsed SET (retention = '30 days');
+
 -- The stream that OTLP exports go to. It is created here so that views can read it from the start.
 CREATE STREAM otel_logs (
   time TIMESTAMPTZ NOT NULL, observed_time TIMESTAMPTZ, severity_number INTEGER, severity_text TEXT,

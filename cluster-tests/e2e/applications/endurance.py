@@ -82,7 +82,6 @@ def run(seconds: int, interval: float) -> list[list[Sample]]:
     with Deployment(NAMES, "--memory-bytes=256MB", "--segment-age=20s") as cluster:
         applications = [cluster.install(name, shortened) for name in NAMES]
         workloads = [steady_rounds(name, round(KEPT_SECONDS / interval)) for name in NAMES]
-        cluster.db.script(f"ALTER STREAM logs.unparsed SET (retention = '{KEPT_SECONDS} seconds')")
         cluster.db.script("WAIT FOR SOURCE shop")
         for table in ["retail.reviews", "retail.votes", "fitness.efforts", "shop.products"]:
             cluster.db.script(f"ALTER TABLE {table} SET (history = '{KEPT_SECONDS} seconds')")

@@ -192,7 +192,12 @@ class Pages(InBrowser):
         self.press("Send failing requests")
         self.shows("Alerts", "strong", ["web", "web"])
         expect(sent).to_contain_text("raised")
+        lines = [{"host": "web-1", "line": f"198.51.100.{it} is cut short"} for it in (7, 71)]
+        self.application.ship_access(lines)
         self.press("Erase that client")
+        unparsed = """SELECT "row"::json ->> 'line' AS line FROM logs.unparsed
+            WHERE "row" LIKE '%is cut short%'"""
+        until(lambda: self.cluster.db.query(unparsed).rows() == [{"line": lines[1]["line"]}])
         self.shows("Alerts", "strong", ["web"])
         expect(sent).to_contain_text("cleared")
         self.application.ship_access([self.played[0]["ship_access"][-1] | {"host": MARKUP}])
