@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
+use crate::setup::Prerequisite::{Clients, Compilers, Git, Network};
 use crate::{cargo, process, setup};
 
 /// Runs the simulator. It needs neither RocksDB nor DataFusion, so it builds quickly.
@@ -44,7 +45,25 @@ pub fn workload_command(root: &Path) -> Result<Command> {
 
 /// Benchmarks a node, and the systems that it is compared with if they are installed.
 pub fn bench(root: &Path, args: &[String]) -> Result<()> {
+    if let Some(("report", rest)) = args.split_first().map(|(first, rest)| (&**first, rest)) {
+        return process::run(report_command(root)?.args(rest));
+    }
     process::run(e2e_command(root, "bench")?.args(args))
+}
+
+/// Runs the Python package `cluster-tests/e2e/report`, which writes the benchmarks' tables into
+/// the manual.
+fn report_command(root: &Path) -> Result<Command> {
+    for prerequisite in [Git, Compilers, Network, Clients] {
+        prerequisite.install(root)?;
+    }
+    setup::ensure_etcd()?;
+    let package = root.join("cluster-tests/e2e");
+    let dir = cargo::build(root, &["alluvium", "bench", "chaos"])?;
+    let mut command = Command::new(setup::clients_environment(root)?.join("python"));
+    command.current_dir(&package).env("CARGO_MANIFEST_DIR", &package);
+    command.env("ALLUVIUM_BIN", dir.join("alluvium")).args(["-m", "report"]);
+    Ok(command)
 }
 
 /// Builds the node and `chaos` or `bench`, and returns a command that runs the latter.

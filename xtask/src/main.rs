@@ -64,7 +64,8 @@ Usage: cargo xtask COMMAND
   chaos hostile [--seconds N]     Open a thousand misbehaving connections while a client queries
   chaos workload [--seed N] [--rounds N | --minutes N | --replay SCRIPT]
                                   Mix all features and faults, and compare with PostgreSQL
-  bench [ARGUMENTS]               Run the benchmarks of docs/BENCHMARKS.md
+  bench NAME [ARGUMENTS]          Run one benchmark; `bench --help` lists them
+  bench report [--only NAME...]   Run those of docs/BENCHMARKS.md, and write their tables there
 ";
 
 /// The names of all commands. Tidy rejects a document that mentions any other.

@@ -1,5 +1,5 @@
 //! Benchmarks for one and three nodes, with other systems (peers) measured in the same run. Prints
-//! Markdown for docs/BENCHMARKS.md.
+//! Markdown, from which `cluster-tests/e2e/report` writes docs/BENCHMARKS.md.
 //!
 //! The load client shares the node's cores, and its CPU time is reported. Every load is bounded in
 //! rows or seconds. No figure is checked against a threshold. `ALLUVIUM_BIN` selects the binary.

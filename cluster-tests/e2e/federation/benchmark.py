@@ -1,4 +1,4 @@
-"""The benchmarks of foreign data. Prints Markdown for docs/BENCHMARKS.md.
+"""The benchmarks of foreign data. Prints Markdown.
 
     ALLUVIUM_BIN=path python -m federation.benchmark DUCKDB
 

@@ -10,7 +10,9 @@ use std::process::Command;
 
 use anyhow::Result;
 
-pub use self::system::{ensure_build, ensure_postgres_server, ensure_python, try_network};
+pub use self::system::{
+    ensure_build, ensure_etcd, ensure_postgres_server, ensure_python, try_network,
+};
 use crate::{lint, npm, process, python, tools};
 
 /// The directory of the end-to-end tests.

@@ -35,6 +35,11 @@ pub fn ensure_postgres_server() -> Result<()> {
     install(&missing(&[(has_postgres_server(), "postgresql")]))
 }
 
+/// Installs the server beside which the benchmarks measure single events on three nodes.
+pub fn ensure_etcd() -> Result<()> {
+    install(&missing(&[(has_program("etcd"), "etcd-server")]))
+}
+
 /// Adds rustfmt and clippy to the toolchain.
 pub fn ensure_components() -> Result<()> {
     for (command, component) in [("fmt", "rustfmt"), ("clippy", "clippy")] {

@@ -1,0 +1,1 @@
+"""Runs the benchmarks on one build, and writes their tables into the manual."""
