@@ -10,7 +10,7 @@ use cluster_e2e::{paths, process_group};
 use tokio::process::Command;
 
 use crate::clients::{NO_PYTHON, python};
-use crate::skip;
+use crate::{report_python_skips, skip};
 
 /// Timeout for one module.
 const RUN_MAX: Duration = Duration::from_secs(600);
@@ -22,9 +22,10 @@ async fn run(module: &str) -> Result<()> {
     };
     let mut command = Command::new(python);
     command.current_dir(paths::package_dir()).env("ALLUVIUM_BIN", std::path::absolute(binary()?)?);
-    command.args(["-m", "unittest", &format!("event_bus.{module}")]);
+    command.args(["-m", "unittest", "--verbose", &format!("event_bus.{module}")]);
     let (status, output) = process_group::run(&mut command, RUN_MAX).await?;
     ensure!(status.success(), "{status}\n{output}");
+    report_python_skips(&output);
     Ok(())
 }
 

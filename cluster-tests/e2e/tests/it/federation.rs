@@ -10,7 +10,7 @@ use cluster_e2e::{paths, process_group};
 use tokio::process::Command;
 
 use crate::clients::{NO_PYTHON, python};
-use crate::skip;
+use crate::{report_python_skips, skip};
 
 /// Timeout for one module.
 const RUN_MAX: Duration = Duration::from_secs(900);
@@ -34,10 +34,7 @@ pub async fn run_module(module: &str) -> Result<()> {
     command.args(["-m", "unittest", "--verbose", module]);
     let (status, output) = process_group::run(&mut command, RUN_MAX).await?;
     ensure!(status.success(), "{status}\n{output}");
-    if output.contains("skipped=") {
-        let reasons = output.lines().filter_map(|line| Some(line.split_once("skipped '")?.1));
-        skip(&Vec::from_iter(reasons.map(|reason| reason.trim_end_matches('\''))).join(", "));
-    }
+    report_python_skips(&output);
     Ok(())
 }
 

@@ -57,6 +57,7 @@ mod real_files;
 mod recovery;
 mod released;
 mod repair;
+mod report;
 mod resources;
 mod retention;
 mod row_security;
@@ -111,4 +112,12 @@ fn skip(reason: &str) {
     // The leading newline ends libtest's progress line. A direct write bypasses its capture.
     let line = format!("\nskipped: {test}: {}\n", reason.trim().replace('\n', " "));
     std::io::stderr().write_all(line.as_bytes()).expect("stderr is writable");
+}
+
+/// Reports the tests that `python -m unittest --verbose` has skipped.
+fn report_python_skips(output: &str) {
+    if output.contains("skipped=") {
+        let reasons = output.lines().filter_map(|line| Some(line.split_once("skipped '")?.1));
+        skip(&Vec::from_iter(reasons.map(|reason| reason.trim_end_matches('\''))).join(", "));
+    }
 }

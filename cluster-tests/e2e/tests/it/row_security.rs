@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use crate::clients::{NO_PYTHON, python};
 use crate::differential::has_postgres_server;
-use crate::skip;
+use crate::{report_python_skips, skip};
 
 /// Timeout for one module.
 const RUN_MAX: Duration = Duration::from_secs(300);
@@ -24,9 +24,10 @@ async fn run(module: &str) -> Result<()> {
     let mut command = Command::new(python);
     command.current_dir(paths::package_dir()).env("ALLUVIUM_BIN", std::path::absolute(binary()?)?);
     command.env("PYTHONPATH", paths::repository_dir().join("proto/python/src"));
-    command.args(["-m", "unittest", &format!("row_security.{module}")]);
+    command.args(["-m", "unittest", "--verbose", &format!("row_security.{module}")]);
     let (status, output) = process_group::run(&mut command, RUN_MAX).await?;
     ensure!(status.success(), "{status}\n{output}");
+    report_python_skips(&output);
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use crate::clients::{NO_PYTHON, python};
 use crate::differential::has_postgres_server;
-use crate::{extent, skip};
+use crate::{extent, report_python_skips, skip};
 
 /// Timeout for one module.
 const RUN_MAX: Duration = Duration::from_secs(900);
@@ -26,8 +26,12 @@ pub async fn run(arguments: &[&str]) -> Result<()> {
     command.current_dir(paths::package_dir()).env("ALLUVIUM_BIN", std::path::absolute(binary()?)?);
     command.env("PYTHONPATH", paths::repository_dir().join("proto/python/src"));
     command.arg("-m").args(arguments);
+    if arguments.starts_with(&["unittest"]) {
+        command.arg("--verbose");
+    }
     let (status, output) = process_group::run(&mut command, RUN_MAX).await?;
     ensure!(status.success(), "{status}\n{output}");
+    report_python_skips(&output);
     Ok(())
 }
 
