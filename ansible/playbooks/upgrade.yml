@@ -22,6 +22,8 @@
       ansible.builtin.include_role:
         name: node
         public: true
+      vars:
+        node_allow_downgrade: true
 
     - name: Restart the node when it is safe
       ansible.builtin.include_role:

@@ -42,7 +42,7 @@ if [ "${1:-}" = lint ]; then
 fi
 
 program=$(program) || skip_all 'ansible: no binary found; run cargo build'
-for tool in dpkg-deb dpkg-shlibdeps debootstrap systemd-nspawn ip ssh; do
+for tool in dpkg-deb dpkg-shlibdeps debootstrap systemd-nspawn ip nft ss ssh; do
     has "$tool" || skip_all "ansible: $tool is not installed"
 done
 clients_python=${XDG_CACHE_HOME:-$HOME/.cache}/alluvium/clients-venv/bin/python
@@ -60,6 +60,7 @@ next=$(DEB_REVISION=+next "$root/deploy/debian/build.sh" "$program" "$work/packa
 "$hosts" "$work" up 4
 export ANSIBLE_PRIVATE_KEY_FILE=$work/id ANSIBLE_HOST_KEY_CHECKING=false
 security='node_insecure: true'
+balancer=''
 inventory() {
     {
         printf 'node:\n  hosts:\n'
@@ -69,6 +70,7 @@ inventory() {
         done
         printf '  vars: { ansible_user: root, node_package: %s, %s' "$package" "$security"
         printf ', node_kafka_port: 9092, node_connect_allow: ["10.98.0.1:5432"]'
+        printf '%s' "$balancer"
         printf ', node_secret_key: 0123456789abcdef0123456789abcdef'
         printf ', node_memory: 64MB, node_ready_seconds: 60 }\n'
     } > "$work/inventory.yml"
@@ -165,6 +167,10 @@ done
 pass 'every node restarted, no request failed, no acknowledged event lost'
 
 say 'rolling upgrade under load'
+# A node of the previous release fails the PostgreSQL statements that are running when it stops.
+balancer=", node_drain_command: [$root/deploy/test/balancer.sh, drain]"
+balancer="$balancer, node_activate_command: [$root/deploy/test/balancer.sh, activate]"
+inventory 1 2 3
 upgrade_all() {
     must walk 'ansible-playbook --inventory inventory.yml ansible/playbooks/upgrade.yml -e node_package=next.deb'
 }
@@ -186,9 +192,14 @@ for n in 1 2 3; do
     case $version in *+next) ;; *) fail "host$n has $version" ;; esac
     on "$n" readlink "/proc/$(pids "$n")/exe" | grep --quiet deleted && fail "host$n runs the old binary"
 done
-package=$next
-inventory 1 2 3
 pass 'every node runs the new package, no request failed, no acknowledged event lost'
+play site && fail 'site.yml installs the former package again'
+grep --quiet 'is installed. An older release' "$work/site.log" \
+    || { tail -30 "$work/site.log"; fail 'site.yml does not say that the package is older'; }
+package=$next
+balancer=''
+inventory 1 2 3
+pass 'an inventory with the former package does not undo the upgrade'
 for view in "${!views[@]}"; do
     expected=$(sql 1 "${views[$view]} ORDER BY rest")
     [ "$expected" != '[]' ] || fail "the query of $view has no rows"

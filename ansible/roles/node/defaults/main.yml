@@ -1,6 +1,7 @@
 ---
 # meta/argument_specs.yml describes every variable. Ansible validates them before the first task.
 node_package: ""
+node_allow_downgrade: false
 node_group: node
 node_name: "{{ inventory_hostname }}"
 node_address: "{{ ansible_host | default(inventory_hostname) }}"
@@ -42,5 +43,7 @@ node_extra_config: {}
 node_disk_free_min_mb: 2048
 node_memory_min_mb: 512
 node_clock_skew_max: 2
+node_drain_command: []
+node_activate_command: []
 node_ready_seconds: 300
 node_lag_max: 256

@@ -13,6 +13,12 @@ argument_specs:
         description: >-
           Path of the Debian package on the control machine, absolute or relative to the current
           directory. Leave it empty if the package is already installed or is part of the image.
+      node_allow_downgrade:
+        type: bool
+        default: false
+        description: >-
+          Installs `node_package` even if it is older than the installed package. `upgrade.yml`
+          always does.
       node_group:
         type: str
         default: node
@@ -193,6 +199,19 @@ argument_specs:
         type: int
         default: 2
         description: Maximum clock difference from the control machine, in seconds.
+      node_drain_command:
+        type: list
+        elements: str
+        default: []
+        description: >-
+          A program and its arguments, which run on the control machine before a node is restarted,
+          with `node_address` as the last argument. It should take the node out of your load
+          balancer, and return when the node's connections have ended.
+      node_activate_command:
+        type: list
+        elements: str
+        default: []
+        description: Like `node_drain_command`, but runs when the restarted node is ready.
       node_ready_seconds:
         type: int
         default: 300

@@ -32,6 +32,26 @@
       deploy/debian/build.sh and pass -e node_package=PATH
     quiet: true
 
+# An inventory that still names the package from before an upgrade must not undo the upgrade.
+- name: Compare the package with the installed one
+  ansible.builtin.shell: |
+    installed=$(dpkg-query --show --showformat '${Version}' alluvium) || exit 0
+    offered=$(dpkg-deb --field /var/cache/alluvium.deb Version)
+    if dpkg --compare-versions "$offered" lt "$installed"; then
+      echo "version $offered, but $installed is installed"
+    fi
+  register: node_older
+  changed_when: false
+  when: node_package | length > 0 and not node_allow_downgrade
+
+- name: Check that the package is not older than the installed one
+  ansible.builtin.assert:
+    that: node_older.stdout | default('') | length == 0
+    fail_msg: >-
+      {{ node_package }} has {{ node_older.stdout | default('') }}. An older release may refuse the
+      data directory. Set node_package to the installed package, or go back with upgrade.yml.
+    quiet: true
+
 # Install whenever the file changed, because two builds may have the same version. Use dpkg instead
 # of apt so that hosts need no network; dpkg reports any missing dependency. Retry, because dpkg
 # fails while the host installs its own updates, as it may on first boot.

@@ -17,6 +17,14 @@
   retries: "{{ node_ready_seconds }}"
   delay: 1
 
+- name: Move the clients to other nodes
+  ansible.builtin.command:
+    argv: "{{ node_drain_command + [node_address] }}"
+  changed_when: true
+  delegate_to: localhost
+  become: false
+  when: node_drain_command | length > 0
+
 # A node transfers leadership of its partitions before it exits.
 - name: Restart the node
   ansible.builtin.systemd_service:
@@ -32,6 +40,14 @@
   until: node_readiness.status == 200
   retries: "{{ node_ready_seconds }}"
   delay: 1
+
+- name: Let the clients come back
+  ansible.builtin.command:
+    argv: "{{ node_activate_command + [node_address] }}"
+  changed_when: true
+  delegate_to: localhost
+  become: false
+  when: node_activate_command | length > 0
 
 - name: Wait until the cluster is healthy again
   ansible.builtin.include_tasks: gate.yml
