@@ -47,9 +47,13 @@ class Rolling(unittest.TestCase):
         self.enterContext(started(nodes))
         nodes[0].sql(BACKLOG_SCHEMA)
         stuck.create(nodes[0])
-        if OLD_BINARY:
-            for node in nodes:
+        for node in nodes:
+            if OLD_BINARY:
                 stuck.assert_stuck(node)
+            else:
+                # `/readyz` does not wait for the first backfill of a view.
+                states = "SELECT DISTINCT state FROM system.views"
+                until(lambda node=node, states=states: node.sql(states) == [("serving",)])
 
         for number, node in enumerate(nodes):
             until_redundant(nodes)
