@@ -12,13 +12,13 @@ from pathlib import Path
 from . import summary
 from .markdown import ReportError, filled
 from .runs import COMMANDS, PAGES, Runs, commit
-from .sections import SECTIONS, conditions
+from .sections import SECTIONS, machine
 
 
 def write(runs: Runs, build: str) -> None:
     tables = {name: section(runs) for name, section in SECTIONS.items()}
     parts = tables | {
-        "build": f"All tables are of build {build}. They were measured {conditions(runs)}.",
+        "build": f"All tables are of build {build}, measured on {machine(runs)}.",
         "unmet": summary.unmet(tables),
         "headlines": summary.headlines(tables),
     }

@@ -82,10 +82,10 @@ def failover(runs: Runs) -> Table:
     return Table(["the owner is", "rounds", "writable again, median", "at most"], rows)
 
 
-def conditions(runs: Runs) -> str:
-    """Returns the date and the machine, which `bench` prints above its tables."""
-    [(date, machine)] = re.findall(r"`, ([\d-]+); (.*?Linux [\d.]+)", runs.output("ingest"))
-    return f"on {date}, with {machine}"
+def machine(runs: Runs) -> str:
+    """Returns the machine, which `bench` prints above its tables."""
+    [found] = re.findall(r"; (\d+ cores .*?Linux [\d.]+)", runs.output("ingest"))
+    return str(found)
 
 
 def printed(name: str, *columns: int) -> Callable[[Runs], Table]:
