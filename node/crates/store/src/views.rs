@@ -135,7 +135,7 @@ impl ViewStates {
         checkpoint: ViewCheckpoint<'_>,
         row: &[u8],
     ) -> Result<(), StoreError> {
-        let mut batch = WriteBatch::default();
+        let mut batch = WriteBatch::with_capacity_bytes(batch_bytes(&checkpoint) + row.len());
         let deleted = [
             (view_group::TAG, checkpoint.delete_ranges),
             (view_value::TAG, checkpoint.delete_value_ranges),
@@ -480,6 +480,16 @@ impl ViewStates {
         let now = u64::try_from(now).expect("a process does not run for millennia");
         self.shared.views.flushed_at_micros.store(now, Ordering::Relaxed);
     }
+}
+
+/// Returns about the size of the batch that writes a checkpoint. A batch that grows by doubling
+/// leaves several times its size in the C allocator's arena of each thread that has written one.
+fn batch_bytes(checkpoint: &ViewCheckpoint<'_>) -> usize {
+    // An entry has a type, two lengths, the prefix of its key and a checksum.
+    const ENTRY_BYTES: usize = 16 + keys::VIEW_KEY_BYTES;
+    let puts = checkpoint.puts.iter().map(|(group, state)| group.len() + state.len());
+    let keys = checkpoint.deletes.iter().chain(checkpoint.values).map(Vec::len);
+    puts.chain(keys).map(|bytes| ENTRY_BYTES + bytes).sum::<usize>() + 2 * ENTRY_BYTES
 }
 
 fn key_range(tag: u8, id: ViewPartitionId, start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {
