@@ -26,7 +26,7 @@ JOINT_READ = """SELECT sum(balance), sum(versions),
     (SELECT sum(version) FROM accounts WHERE id < 20) FROM v"""
 
 
-class Moves(unittest.TestCase):
+class Transfers(unittest.TestCase):
     def start(self, node_count, options, *flags, accounts=ACCOUNTS, binary=""):
         nodes = [Node(f"--name=n{number}", *flags, binary=binary) for number in range(node_count)]
         self.nodes = self.enterContext(started(nodes))
@@ -77,6 +77,8 @@ class Moves(unittest.TestCase):
         if IS_FULL:
             self.assertLess(max(self.waits), 5)
 
+
+class Moves(Transfers):
     def test_a_node_joins_and_another_is_killed(self):
         self.start(3, "shards = 4, replicas = 2")
         with self.under_load():

@@ -185,12 +185,10 @@ class Layers(unittest.TestCase):
             "counts WITH (dataflow = true) AS SELECT k, count(*) AS n FROM s GROUP BY 1",
             f"total WITH (history = '1 hour') AS {total}",
         )
-        alter = "ALTER MATERIALIZED VIEW counts SET (shards = 2)"
-        self.assertIn("WITH (dataflow = true)", self.node.error(alter))
-        self.sql(f"CREATE OR REPLACE MATERIALIZED VIEW total WITH (dataflow = true) AS {total}")
-        until(lambda: self.sql(alter))
-        await_shards(self.node, "counts", 2)
         with Follower([self.node], "total") as follower:
+            follower.reach()
+            self.sql("ALTER MATERIALIZED VIEW counts SET (shards = 2)")
+            await_shards(self.node, "counts", 2)
             self.sql("INSERT INTO s VALUES (1), (2)")
             follower.reach()
         for tables in "pg_tables", "information_schema.tables":

@@ -172,6 +172,11 @@ async fn nodes_shards_and_partitions_change_under_load() -> Result<()> {
 }
 
 #[tokio::test]
+async fn views_read_the_changes_of_shards() -> Result<()> {
+    crate::transactions::run(&["unittest", "shards.test_readers"]).await
+}
+
+#[tokio::test]
 async fn tpc_h_in_ten_shards_equals_duckdb() -> Result<()> {
     crate::transactions::run(&["unittest", "shards.test_tpch"]).await
 }

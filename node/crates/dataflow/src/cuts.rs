@@ -23,6 +23,7 @@ use crate::ranges::Pins;
 use crate::removal::InUse;
 use crate::request::{Frontiers, includes, merge};
 use crate::snapshot::{Bookmark, Snapshot};
+use crate::staged::Rounds;
 
 /// The attempts of a read to find a cut.
 pub const ATTEMPTS_MAX: usize = 8;
@@ -104,14 +105,17 @@ impl Maintainer<'_> {
         time: Option<Time>,
     ) -> Result<Option<Snapshot>, SqlError> {
         let maintainer = Maintainer { time, ..*self };
+        let Some(rounds) = Box::pin(self.rounds_at(&bookmark.copies[0].0.plan, pins)).await? else {
+            return Ok(None);
+        };
         if let Some(locked) = Box::pin(maintainer.lock_before(&bookmark, pins)).await? {
             drop(bookmark);
-            let states = Box::pin(maintainer.advance_together(locked, pins)).await?;
+            let states = Box::pin(maintainer.advance_together(locked, pins, &rounds)).await?;
             return Ok(states.first().map(|state| state.snapshot()));
         }
         // The copy has had these events, so the next attempt meets any failure that is the view's.
         bookmark.precedence.clear();
-        Ok(Box::pin(maintainer.advance_forks(&bookmark, pins)).await.unwrap_or_default())
+        Ok(Box::pin(maintainer.advance_forks(&bookmark, pins, &rounds)).await.unwrap_or_default())
     }
 
     /// Locks the copies of a bookmark, unless one of them cannot stop at the cut.
@@ -150,6 +154,7 @@ impl Maintainer<'_> {
         &self,
         bookmark: &Bookmark,
         pins: &Pins,
+        rounds: &Rounds,
     ) -> Result<Option<Snapshot>, SqlError> {
         let dataflows = self.host.copies()?;
         let mut forks = Vec::new();
@@ -170,7 +175,7 @@ impl Maintainer<'_> {
             progress.links.replaced_from = None;
             forks.push(Locked { of: of.clone(), state, is_kept: forks.is_empty() });
         }
-        Ok(self.advance_together(forks, pins).await?.first().map(|state| state.snapshot()))
+        Ok(self.advance_together(forks, pins, rounds).await?.first().map(|state| state.snapshot()))
     }
 
     fn has_passed(&self, plan: &DataflowPlan, progress: &Progress, pins: &Pins) -> bool {

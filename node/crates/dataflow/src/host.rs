@@ -111,6 +111,9 @@ pub trait ShardHost: DataflowHost {
     /// Returns the nodes that maintain a shard of a view, best first. `None` is this node.
     fn shard_holders(&self, view: &View, shard: u32) -> Vec<Option<NodeId>>;
 
+    /// Returns the id of this node.
+    fn own_node(&self) -> NodeId;
+
     /// Follows the rounds in this node's catalog.
     fn runs(&self) -> watch::Receiver<Arc<Runs>>;
 

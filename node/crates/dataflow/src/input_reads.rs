@@ -12,16 +12,25 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
 
 use crate::plan::{DataflowPlan, Input};
+use crate::sharded_inputs::ShardedSource;
 use crate::store::StateStore;
 
 /// How far one node must read.
 #[derive(Clone, Debug)]
 pub(crate) struct Aim {
-    pub target: Source,
+    pub target: Target,
     /// It outlives a statement that is cancelled, but not the process.
     pub backfill: Option<Arc<Mutex<Backfill>>>,
     /// True if the journal that the node has followed was interrupted, as by an erasure.
     pub is_after_gap: bool,
+}
+
+/// What a node reads.
+#[derive(Clone, Debug)]
+pub(crate) enum Target {
+    /// A copy on this node.
+    Whole(Source),
+    Shards(ShardedSource),
 }
 
 /// The copy of an input, as it was while it was locked.
@@ -41,6 +50,8 @@ pub(crate) struct Backfill {
     pub place: Place,
     /// The rows to retract.
     pub former: Option<Scan>,
+    /// The rows that an input with shards had quarantined.
+    pub quarantined: i64,
     /// Changes that have been read, and the number of those before them.
     ready: Option<Changes>,
     passed: u64,
@@ -48,7 +59,7 @@ pub(crate) struct Backfill {
 
 /// A read of all rows of a source, or of the node's own mirror.
 pub(crate) struct Scan {
-    /// `None` stands for the mirror, which has only the columns of the node.
+    /// `None` stands for rows that have only the columns of the node, such as the mirror's.
     pub source: Option<Source>,
     has_failed: bool,
     batches: Fuse<BoxStream<'static, Result<RecordBatch, SqlError>>>,
@@ -63,6 +74,16 @@ pub(crate) enum Next {
     End,
     /// The input no longer has what the node needs.
     Lost,
+}
+
+impl Target {
+    /// Returns the generation of the input, and the place up to which the node must read it.
+    pub fn end(&self) -> (ViewId, Place) {
+        match self {
+            Target::Whole(source) => (source.view, source.journal.end),
+            Target::Shards(source) => (source.round.id.view, source.round.place()),
+        }
+    }
 }
 
 impl Source {
@@ -96,7 +117,11 @@ impl Source {
 
 impl Backfill {
     pub fn new(present: Scan, place: Place, former: Option<Scan>) -> Backfill {
-        Backfill { present, place, former, ready: None, passed: 0 }
+        Backfill { present, place, former, quarantined: 0, ready: None, passed: 0 }
+    }
+
+    pub fn with_quarantined(self, quarantined: i64) -> Backfill {
+        Backfill { quarantined, ..self }
     }
 
     /// Returns up to `rows_max` changes after the first `taken`, and none at the end. Returns

@@ -12,6 +12,9 @@
 //!
 //! A copy with mirrors may have a history, and is never built again for its inputs. Whatever has
 //! happened to the input or to the copy, such a node backfills `rows of the input − its mirror`.
+//!
+//! An input with shards has no copy here, and is read through [`crate::sharded_inputs`]. Its former
+//! generation cannot be scanned, so its replacement is a gap like any other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,11 +28,14 @@ use tokio::sync::Mutex;
 use crate::advance::{Stepper, Work, WriteGuard};
 use crate::copies::{State, blocking};
 use crate::feed::Feed;
-use crate::input_reads::{Aim, Backfill, Next, Scan, Source};
+use crate::input_reads::{Aim, Backfill, Next, Scan, Source, Target};
 use crate::layers::Locked;
 use crate::maintainer::changed;
-use crate::plan::Input;
+use crate::plan::{Input, Upstream};
 use crate::rows::{begin_all, begin_mirror};
+use crate::sharded_inputs::ShardedSource;
+use crate::shards::Shards;
+use crate::staged::Rounds;
 use crate::state::random_token;
 use crate::step_size::StepSize;
 
@@ -37,11 +43,13 @@ use crate::step_size::StepSize;
 const FORMER_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl Stepper<'_> {
-    /// Records how far the nodes of an open state must read. Its inputs are among `advanced`.
+    /// Records how far the nodes of an open state must read. Its inputs are among `advanced`,
+    /// or have `rounds`.
     pub(crate) async fn aim(
         &self,
         mut state: WriteGuard,
         advanced: &mut BTreeMap<usize, Locked>,
+        rounds: &Rounds,
     ) -> Result<WriteGuard, SqlError> {
         // An outdated plan would take the copy back to a former generation.
         let inputs = &self.plan.layers.inputs;
@@ -50,8 +58,13 @@ impl Stepper<'_> {
             return Err(changed(self.view));
         }
         let mut targets = Vec::new();
-        for input in inputs {
-            targets.push(with_journal(advanced, input.source.view.id).await?);
+        for Upstream { view, plan } in inputs.iter().map(|input| &input.source) {
+            targets.push(if plan.has_stages() {
+                let of = Shards::new(self.host.shared(), Arc::clone(view), Arc::clone(plan));
+                Target::Shards(ShardedSource::new(of, rounds)?)
+            } else {
+                Target::Whole(with_journal(advanced, view.id).await?)
+            });
         }
 
         // Let each node go on, or else all begin again.
@@ -68,11 +81,11 @@ impl Stepper<'_> {
             state = blocking(move || state.discard().map(|()| state)).await??;
             (state, _) = self.open(state).await?;
             for (input, target) in inputs.iter().zip(&targets) {
-                aims.insert(input.node, with_backfill(target, None).await);
+                aims.insert(input.node, with_backfill(input, target, None).await?);
             }
         }
-        for Source { view, journal, .. } in targets {
-            state.status().awaited.entry(view).or_insert(journal.end.number);
+        for (view, place) in targets.iter().map(Target::end) {
+            state.status().awaited.entry(view).or_insert(place.number);
         }
         state.aims = aims;
         Ok(state)
@@ -83,17 +96,17 @@ impl Stepper<'_> {
         &self,
         state: &mut State,
         input: &Input,
-        target: &Source,
+        target: &Target,
     ) -> Result<Aim, SqlError> {
         let position = state.progress.as_ref().and_then(|it| it.links.inputs.get(&input.node));
-        let is_same_view = position.is_some_and(|position| position.view == target.view);
+        let is_same_view = position.is_some_and(|position| position.view == target.end().0);
         if is_same_view && let Some(aim) = self.continued(state, input, target).await? {
             return Ok(aim);
         }
         forget_position(state, input);
         let rows = begin_mirror(Arc::clone(self.plan), state.store.snapshot(), input.node).await;
         let mirror = Scan::new(None, &input.rows, rows);
-        Ok(Aim { is_after_gap: is_same_view, ..with_backfill(target, Some(mirror)).await })
+        Ok(Aim { is_after_gap: is_same_view, ..with_backfill(input, target, Some(mirror)).await? })
     }
 
     /// Returns the aim of a node that can go on from its position.
@@ -101,17 +114,20 @@ impl Stepper<'_> {
         &self,
         state: &State,
         input: &Input,
-        target: &Source,
+        target: &Target,
     ) -> Result<Option<Aim>, SqlError> {
         let progress = state.progress.as_ref().ok_or_else(|| changed(self.view))?;
         let Some(position) = progress.links.inputs.get(&input.node) else {
-            return Ok(Some(with_backfill(target, None).await));
+            return with_backfill(input, target, None).await.map(Some);
         };
-        if position.view == target.view {
-            let known = state.aims.get(&input.node).filter(|_| position.is_loading);
+        let known = state.aims.get(&input.node).filter(|_| position.is_loading);
+        let whole = match target {
+            Target::Whole(whole) => whole,
+            Target::Shards(shards) => return Ok(continued_in_shards(shards, position, known)),
+        };
+        if position.view == whole.view {
             let backfill = known.and_then(|aim| aim.backfill.clone());
-            let goes_on =
-                position.is_loading == backfill.is_some() && target.continues(position)?;
+            let goes_on = position.is_loading == backfill.is_some() && whole.continues(position)?;
             let is_after_gap = known.is_some_and(|aim| aim.is_after_gap);
             return Ok(goes_on.then(|| Aim { target: target.clone(), backfill, is_after_gap }));
         }
@@ -124,7 +140,7 @@ impl Stepper<'_> {
         };
         match source_of(position.view, &held) {
             Some(former) if former.continues(position)? => {
-                Ok(Some(with_backfill(target, Some(scan(&former).await)).await))
+                with_backfill(input, target, Some(scan(&former).await)).await.map(Some)
             }
             Some(_) | None => Ok(None),
         }
@@ -193,13 +209,18 @@ impl Stepper<'_> {
         progress: &mut Progress,
         rows_max: usize,
     ) -> Result<Next, SqlError> {
+        if let Target::Shards(shards) = &aim.target
+            && let Some(next) = Box::pin(shards.read(input, progress, rows_max)).await?
+        {
+            return Ok(next);
+        }
         let positions = &mut progress.links.inputs;
         let mut known = positions.get_mut(&input.node);
-        if let Some(position) = &mut known
-            && position.view == aim.target.view
+        if let (Some(position), Target::Whole(whole)) = (&mut known, &aim.target)
+            && position.view == whole.view
             && !position.is_loading
         {
-            return aim.target.read(input, position, rows_max);
+            return whole.read(input, position, rows_max);
         }
         let Some(backfill) = &aim.backfill else { return Ok(Next::Lost) };
         let mut backfill = backfill.lock().await;
@@ -220,8 +241,9 @@ impl Stepper<'_> {
         let is_loading = !changes.weights.is_empty();
         let rows = if is_loading { taken + changes.weights.len() as u64 } else { 0 };
         let place = backfill.place;
-        positions
-            .insert(input.node, InputPosition { view: aim.target.view, place, rows, is_loading });
+        let (view, _) = aim.target.end();
+        positions.insert(input.node, InputPosition { view, place, rows, is_loading });
+        progress.set_quarantined_below(input.node, backfill.quarantined);
         Ok(Next::Changes(changes))
     }
 }
@@ -261,11 +283,39 @@ fn source_of(view: ViewId, state: &State) -> Option<Source> {
     })
 }
 
-/// Returns the aim of a backfill that retracts the `former` rows. The target must be locked.
-async fn with_backfill(target: &Source, former: Option<Scan>) -> Aim {
-    let backfill = Backfill::new(scan(target).await, target.journal.end, former);
-    let backfill = Arc::new(Mutex::new(backfill));
-    Aim { target: target.clone(), backfill: Some(backfill), is_after_gap: false }
+/// Returns the aim of a node that can go on in an input with shards. `known` is its former aim, if
+/// it is loading.
+fn continued_in_shards(
+    target: &ShardedSource,
+    position: &InputPosition,
+    known: Option<&Aim>,
+) -> Option<Aim> {
+    match known {
+        _ if !target.continues(position) => None,
+        Some(aim @ Aim { target: Target::Shards(former), .. }) => {
+            Some(Aim { target: Target::Shards(target.after(former)), ..aim.clone() })
+        }
+        _ if position.is_loading => None,
+        _ => Some(Aim {
+            target: Target::Shards(target.clone()),
+            backfill: None,
+            is_after_gap: false,
+        }),
+    }
+}
+
+/// Returns the aim of a backfill that retracts the `former` rows. A whole target must be locked.
+async fn with_backfill(
+    input: &Input,
+    target: &Target,
+    former: Option<Scan>,
+) -> Result<Aim, SqlError> {
+    let backfill = match target {
+        Target::Whole(whole) => Backfill::new(scan(whole).await, whole.journal.end, former),
+        Target::Shards(shards) => Box::pin(shards.backfill(input, former)).await?,
+    };
+    let backfill = Some(Arc::new(Mutex::new(backfill)));
+    Ok(Aim { target: target.clone(), backfill, is_after_gap: false })
 }
 
 async fn scan(source: &Source) -> Scan {

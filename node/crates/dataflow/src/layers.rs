@@ -3,7 +3,7 @@
 //! A reader is right only if all its inputs stand at one cut. All copies below it are therefore
 //! locked, a cut is chosen that none has passed, and they advance to it from the bottom up. An
 //! input is unlocked once its readers know how far to read its journal, so a slow reader does not
-//! hold it up.
+//! hold it up. An input with shards is not locked: the cut becomes one of its rounds.
 //!
 //! Everyone locks views in [`Upstream::lock_order`], and tables after those.
 
@@ -15,17 +15,18 @@ use std::time::Duration;
 use alluvium_core::ids::ViewId;
 use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{Progress, Seed};
+use alluvium_views::dataflow::{InputPosition, Progress, Seed};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use crate::advance::WriteGuard;
 use crate::copies::CopyStatus;
-use crate::maintainer::{Maintainer, changed};
-use crate::plan::{DataflowPlan, Upstream};
+use crate::maintainer::{Maintainer, changed, frontiers};
+use crate::plan::{DataflowPlan, Input, Upstream};
 use crate::ranges::Pins;
 use crate::request::merge;
 use crate::snapshot_request::Omitted;
+use crate::staged::Rounds;
 
 /// The interval at which a wait for locks checks that their order still holds.
 const ORDER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,6 +93,11 @@ impl Maintainer<'_> {
             }
 
             // Long backfills come first, while no other input is locked.
+            for of in self.sharded_below(plan) {
+                if !self.host.copies()?.is_near(view.id, plan, known) {
+                    of.reach(&frontiers(&of.plan, known)).await?;
+                }
+            }
             let below = &plan.layers.below;
             let lock_all = async {
                 for Upstream { view, plan } in below.iter().rev() {
@@ -108,8 +114,12 @@ impl Maintainer<'_> {
             };
             let all = [std::slice::from_ref(&own), below].concat();
             self.while_ordered(&all, lock_all).await?;
-            let pins = self.pin_beyond(plan, &floor, known).await?;
-            self.advance_together(locked, &pins).await
+            let (pins, rounds) = if plan.layers.sharded.is_empty() {
+                (self.pin_beyond(plan, &floor, known).await?, Rounds::default())
+            } else {
+                Box::pin(self.pin_rounds(view, plan, floor, known)).await?
+            };
+            self.advance_together(locked, &pins, &rounds).await
         }
         .boxed()
     }
@@ -135,11 +145,13 @@ impl Maintainer<'_> {
     }
 
     /// Advances copies to exactly `pins` and to one time. They are in the order of their locks, and
-    /// include all their inputs. Returns the locks that are kept, in the same order.
+    /// include all their inputs but those with `rounds`. Returns the locks that are kept, in the
+    /// same order.
     pub(crate) async fn advance_together(
         &self,
         mut waiting: Vec<Locked>,
         pins: &Pins,
+        rounds: &Rounds,
     ) -> Result<Vec<WriteGuard>, SqlError> {
         let time = Some(self.time.unwrap_or(self.host.copies()?.wall_time()));
         let mut advanced: BTreeMap<usize, Locked> = BTreeMap::new();
@@ -147,7 +159,7 @@ impl Maintainer<'_> {
             let maintainer = Maintainer { time, closed: self.closed.filter(|_| is_kept), ..*self };
             if !of.plan.layers.inputs.is_empty() {
                 let stepper = maintainer.stepper(&of.view, &of.plan)?;
-                state = Box::pin(stepper.aim(state, &mut advanced)).await?;
+                state = Box::pin(stepper.aim(state, &mut advanced, rounds)).await?;
             }
             let inputs = waiting.iter().flat_map(|reader| &reader.of.plan.layers.inputs);
             let needed = BTreeSet::from_iter(inputs.map(|input| input.source.view.id));
@@ -184,20 +196,44 @@ impl Maintainer<'_> {
                 rows: progress.quarantined,
             })
         };
-        plan.layers.below.iter().map(|below| of(below).unwrap_or_default()).collect()
+        let whole = plan.layers.below.iter().map(|below| of(below).unwrap_or_default());
+        let sharded = plan.layers.sharded.iter().map(|below| Omitted {
+            events: 0,
+            rows: self.quarantined_by(below.view.id).unwrap_or(0),
+        });
+        whole.chain(sharded).collect()
+    }
+
+    /// Returns the rows that a view with shards has quarantined, as its newest reader here knows.
+    fn quarantined_by(&self, view: ViewId) -> Option<i64> {
+        let each = self.host.copies().ok()?.inspect_all(|CopyStatus { progress, .. }| {
+            let (node, position) = progress.links.inputs.iter().find(|(_, it)| it.view == view)?;
+            Some((position.place.number, progress.quarantined_below.get(node).copied()))
+        });
+        each.into_iter().max()?.1
     }
 
     /// Returns false if the rows of a layered copy are outdated although its frontiers may not be:
     /// a view below it was replaced, or has an erasure.
     pub fn follows_inputs(&self, plan: &DataflowPlan, progress: &Progress) -> bool {
         let Ok(dataflows) = self.host.copies() else { return false };
+        let can_go_on = |Input { source, .. }: &Input, position: &InputPosition| {
+            if position.view != source.view.id {
+                return false;
+            }
+            if !source.plan.has_stages() {
+                return dataflows.has_entries(position);
+            }
+            let runs = self.host.shared().runs();
+            let token = runs.borrow().of(position.view).map(|run| run.readers.token);
+            token == Some(position.place.token)
+        };
         let follows = |plan: &DataflowPlan, progress: &Progress| {
             let is_seeded = plan.layers.fold.is_none() || progress.links.seed == Seed::Running;
             is_seeded
                 && plan.layers.inputs.iter().all(|input| {
-                    progress.links.inputs.get(&input.node).is_some_and(|position| {
-                        position.view == input.source.view.id && dataflows.has_entries(position)
-                    })
+                    let position = progress.links.inputs.get(&input.node);
+                    position.is_some_and(|position| can_go_on(input, position))
                 })
         };
         follows(plan, progress)

@@ -28,9 +28,10 @@
 //! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
 //!    silent partitions, and `draining` sorts an append-only result once that is needed.
 //! 7. Copies share their state. [`layers`] advances a view with the views below it, and `inputs`
-//!    (with `input_reads`) passes their changes up. `seeding` starts a copy from a fold,
-//!    `borrowing` (with `lender`) spares a view the rows of its tables, and `trimming` deletes what
-//!    all readers have had. [`recovery`] gives a view the rows that its table has lost.
+//!    (with `input_reads` and `sharded_inputs`) passes their changes up.
+//!    `seeding` starts a copy from a fold, `borrowing` (with `lender`) spares a view the rows of
+//!    its tables, and `trimming` deletes what all readers have had. [`recovery`] gives a view the
+//!    rows that its table has lost.
 //! 8. `slices` reads a table whose rows are divided among nodes, and `growth` lets a copy follow a
 //!    stream that gains partitions.
 //! 9. The shards of a view exchange rows in [`staged`], by a [`round_request`] that waits on a
@@ -88,6 +89,7 @@ mod round_status;
 pub mod routing;
 pub mod rows;
 mod seeding;
+mod sharded_inputs;
 pub mod shards;
 pub mod slices;
 pub mod snapshot;
@@ -99,3 +101,5 @@ mod store;
 pub mod temporal;
 mod transfer;
 mod trimming;
+
+pub use self::state::random_token;

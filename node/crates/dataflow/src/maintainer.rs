@@ -65,6 +65,11 @@ impl Maintainer<'_> {
             let (mut pins, closed) = newest?;
             let stepper = Stepper { closed, ..self.stepper(view, &plan)? };
             let state = if plan.is_layered() {
+                // Only a view that someone waits for adds rounds to the shards below it.
+                let can_wait = state.status().is_built && !state.feed.has_subscribers();
+                if can_wait && closed.is_none() {
+                    pins = Box::pin(self.pin_last_round(&plan)).await.map_or(pins, |last| last.0);
+                }
                 let maintainer = Maintainer { closed, ..*self };
                 maintainer.advance_beyond(view, &plan, (state, progress), &pins).await?
             } else {

@@ -46,7 +46,7 @@ impl Drop for Lease {
 pub(crate) fn catalog_sum(host: &dyn DataflowHost, view: ViewId, plan: &DataflowPlan) -> u64 {
     let holds = host.holds();
     let erasure = |id| Some(holds.as_ref()?.history(id)?.erasures.newest);
-    let views = plan.layers.below.iter().map(|below| below.view.id).chain([view]);
+    let views = plan.layers.all().map(|below| below.view.id).chain([view]);
     let parts = views.flat_map(|id| [id.0, erasure(id).unwrap_or(0)]);
     parts.chain(plan.graph.indexes.iter().map(|index| index.id)).fold(0, u64::wrapping_add)
 }

@@ -67,8 +67,10 @@ pub trait SlicePlans: std::fmt::Debug + Send + Sync {
 pub struct Layers {
     /// The nodes that read the changes of a view.
     pub inputs: Vec<Input>,
-    /// Those views and all below them, each once, in the order of their locks.
+    /// Those views and all below them that have no shards, each once, in the order of their locks.
     pub below: Vec<Upstream>,
+    /// The others, in the order of their ids. They are read wherever their shards are.
+    pub sharded: Vec<Upstream>,
     /// The length of the longest chain of those.
     pub depth: usize,
     /// The node that continues the view's own fold, and the stream of that.
@@ -97,6 +99,13 @@ pub struct Upstream {
     pub view: Arc<View>,
     /// Its plan.
     pub plan: Arc<DataflowPlan>,
+}
+
+impl Layers {
+    /// Returns all views below the plan.
+    pub fn all(&self) -> impl Iterator<Item = &Upstream> {
+        self.below.iter().chain(&self.sharded)
+    }
 }
 
 impl Note {
@@ -144,7 +153,7 @@ impl DataflowPlan {
 
     /// Returns true if the result depends on `now()`, or on a view that follows the clock.
     pub fn reads_time(&self) -> bool {
-        let mut below = self.layers.below.iter().map(|below| &below.plan.graph);
+        let mut below = self.layers.all().map(|below| &below.plan.graph);
         self.graph.reads_time() || below.any(|graph| graph.reads_time() || graph.has_idle_after())
     }
 

@@ -2,12 +2,13 @@
 //! version and the kind of a [shard's request](crate::request).
 //!
 //! ```text
-//! kind u8 | copy, as in `snapshot_request` | then, for the kinds 1 to 7:
+//! kind u8 | copy, as in `snapshot_request` | then, for the kinds 1 to 8:
 //! pull:           round id | actions u32 | stage u16 | senders: list of u32
 //! read:           round id
 //! follow, keep:   run u64
 //! export:         lease u64
 //! turn, describe: nothing
+//! changes:        round id | until u64
 //! ```
 //!
 //! Responses:
@@ -45,6 +46,8 @@ pub enum RoundRequest {
     Turn,
     /// Returns a [`Report`].
     Describe,
+    /// Sends the changes of the result after a round, up to the one with this number.
+    Changes(RoundId, u64),
 }
 
 /// The blocks that one stage needs.
@@ -112,6 +115,7 @@ impl RoundRequest {
             RoundRequest::Export(_) => 5,
             RoundRequest::Turn => 6,
             RoundRequest::Describe => 7,
+            RoundRequest::Changes(..) => 8,
         });
         wanted.encode(writer);
         match self {
@@ -127,6 +131,10 @@ impl RoundRequest {
             | RoundRequest::Keep(number)
             | RoundRequest::Export(number) => writer.u64(*number),
             RoundRequest::Turn | RoundRequest::Describe => {}
+            RoundRequest::Changes(after, until) => {
+                after.encode(writer);
+                writer.u64(*until);
+            }
         }
     }
 
@@ -146,6 +154,7 @@ impl RoundRequest {
             5 => RoundRequest::Export(reader.u64()?),
             6 => RoundRequest::Turn,
             7 => RoundRequest::Describe,
+            8 => RoundRequest::Changes(RoundId::decode(reader)?, reader.u64()?),
             found => {
                 return Err(Malformed::Unknown { what: "request", found: found.into(), at: 2 });
             }

@@ -21,7 +21,8 @@ use crate::feed::{Feed, Update};
 use crate::plan::DataflowPlan;
 
 /// Returns a token for a place in a journal.
-pub(crate) fn random_token() -> u64 {
+#[must_use]
+pub fn random_token() -> u64 {
     RandomState::new().hash_one(())
 }
 
@@ -277,6 +278,9 @@ impl State {
         }
         if let Some(journal) = &mut progress.links.journal {
             journal.append(&plan.graph.output, &changes, random_token(), &mut lent)?;
+        }
+        if let Some(position) = &mut progress.round {
+            position.add_to_journal(&plan.graph.output, &changes, &mut lent)?;
         }
         let is_sent = !changes.weights.is_empty() && (!is_dropping || limits.reports_drops);
 

@@ -6,15 +6,22 @@
 use std::sync::{Arc, Weak};
 
 use alluvium_core::ids::{StreamId, ViewId};
+use alluvium_core::meta::rounds::Runs;
 use alluvium_core::stream::Frontier;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{InputPosition, Journal, Progress, Writes, trim_replaced};
+use alluvium_views::dataflow::{InputPosition, Journal, Place, Progress, Writes, trim_replaced};
 
 use crate::copies::{CopyStatus, Dataflows, State, blocking};
 
 /// The size by which a journal may exceed twice the rows of its view. A reader that is further
 /// behind is sooner built again.
 const JOURNAL_SLACK_BYTES: u64 = 256 << 20;
+
+/// Returns true if a copy with this progress may keep a journal of this size for its readers.
+pub(crate) fn has_room(progress: &Progress, journal_bytes: u64) -> bool {
+    let own_bytes = progress.usage.last().map_or(0, |usage| usage.bytes);
+    journal_bytes <= JOURNAL_SLACK_BYTES + 2 * own_bytes
+}
 
 impl CopyStatus {
     /// Returns true if the copy has entries or rows that only other copies read.
@@ -38,14 +45,21 @@ impl Dataflows {
 
     /// Returns true if a copy has not read all that its inputs have logged.
     #[must_use]
-    pub fn has_unread(&self, status: &CopyStatus) -> bool {
+    pub fn has_unread(&self, status: &CopyStatus, runs: &Runs) -> bool {
         status.progress.links.inputs.values().any(|position| {
-            let journal = self.inspect(position.view, |status| status.progress.links.journal);
-            position.is_loading || journal.flatten().is_none_or(|it| it.end != position.place)
+            let end = match runs.of(position.view) {
+                Some(run) => Some(Place { number: run.newest(), token: run.readers.token }),
+                None => {
+                    let journal = self.inspect(position.view, |it| it.progress.links.journal);
+                    journal.flatten().map(|journal| journal.end)
+                }
+            };
+            position.is_loading || end != Some(position.place)
         })
     }
 
-    /// Returns the first entry of a view's journal that some copy needs, if any reads it.
+    /// Returns the first entry of a view's journal that some copy needs, if any reads it. For a view
+    /// with stages, that is the round after which the copy needs the changes.
     #[must_use]
     pub fn first_needed(&self, view: ViewId) -> Option<u64> {
         let each = self.inspect_all(|status| {
@@ -89,8 +103,7 @@ impl Dataflows {
         state: &mut State,
     ) -> Result<bool, SqlError> {
         let needed = self.first_needed(view);
-        let own_bytes = state.status().progress.usage.last().map_or(0, |usage| usage.bytes);
-        let kept = needed.filter(|_| journal.bytes <= JOURNAL_SLACK_BYTES + 2 * own_bytes);
+        let kept = needed.filter(|_| has_room(&state.status().progress, journal.bytes));
         let end = kept.unwrap_or(u64::MAX).clamp(journal.first_readable, journal.end.number);
 
         // The entries before an interruption may have rows that were erased.

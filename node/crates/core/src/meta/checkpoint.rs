@@ -28,6 +28,7 @@
 //!             | runs, as in `super::rounds_codec`
 //! version 16: the cleanups of topics, as in `super::cleanup`
 //!             | sessions, as in `super::sessions`
+//! version 17: the readers of the runs, as in `super::rounds_codec`
 //! ```
 //!
 //! The dropped streams follow the named ones in the list of streams.
@@ -76,7 +77,8 @@ use crate::ids::{Epoch, GroupId, ProducerId, StreamId, ViewId};
 use crate::stream::{Stream, Survive};
 use crate::time::Time;
 
-const VERSION: u8 = 16;
+const VERSION: u8 = 17;
+const VERSION_WITHOUT_READERS: u8 = 16;
 const VERSION_WITHOUT_CLEANUPS: u8 = 15;
 const VERSION_WITHOUT_SHARDS: u8 = 14;
 const VERSION_WITHOUT_ALIASES: u8 = 13;
@@ -174,6 +176,9 @@ pub(super) fn encode(meta: &Meta) -> Bytes {
         encode_cleanups(&mut writer, &meta.holds.cleanups);
         meta.sessions.encode(&mut writer);
     }
+    if VERSION_WITHOUT_READERS < version {
+        meta.runs.encode_readers(&mut writer);
+    }
     writer.finish()
 }
 
@@ -185,12 +190,14 @@ fn encode_revision(writer: &mut Writer, meta: &Meta) {
 
 /// Returns the oldest version that can hold the state.
 fn oldest_version(meta: &Meta) -> u8 {
-    if !meta.sequences.0.is_empty()
+    if meta.runs.has_readers() {
+        VERSION
+    } else if !meta.sequences.0.is_empty()
         || !meta.comments.is_empty()
         || !meta.holds.cleanups.is_empty()
         || !meta.sessions.entries().is_empty()
     {
-        VERSION
+        VERSION_WITHOUT_READERS
     } else if !meta.shard_placement.is_empty() {
         VERSION_WITHOUT_CLEANUPS
     } else if !meta.views.aliases().is_empty() {
@@ -311,6 +318,9 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Meta, Malformed> {
     if VERSION_WITHOUT_CLEANUPS < version {
         Arc::make_mut(&mut meta.holds).cleanups = decode_cleanups(&mut reader)?;
         meta.sessions = Arc::new(Sessions::decode(&mut reader)?);
+    }
+    if VERSION_WITHOUT_READERS < version {
+        Arc::make_mut(&mut meta.runs).decode_readers(&mut reader)?;
     }
     reader.end()?;
     for stream in streams.into_values() {

@@ -36,9 +36,7 @@ impl Layering {
 
         // Find the views with state that it reads, directly or through others.
         let nearest = Inputs::through(reads, streams, views, |view| !view.has_state());
-        let definitions = || nearest.views.iter().map(|entry| &entry.current.definition);
-        let has_shards = definitions().any(|view| view.options.sharding.is_some());
-        if has_shards || !definitions().any(ViewDefinition::has_state) {
+        if !nearest.views.iter().any(|entry| entry.current.definition.has_state()) {
             Layering::Contained
         } else if nearest.streams.iter().all(|stream| stream.definition.schema.is_table()) {
             Layering::Derived

@@ -10,6 +10,8 @@
 //! - A round is *settled* once every holder has flushed it. The catalog keeps all later ones, and
 //!   the shards keep what they have sent in those.
 //! - No round follows [`RoundKind::Erase`] until that is settled.
+//! - The shards keep the changes of their result in each round that is added while the run has
+//!   [`Readers`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -18,7 +20,7 @@ use super::erasures::Erasure;
 use super::holds::{CopyId, Positions, offset_in};
 use super::view_placement::ViewPlacement;
 use super::{Meta, MetaOutcome};
-use crate::ids::{Offset, PartitionNumber, StreamId, ViewId};
+use crate::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use crate::time::Time;
 
 /// The most rounds that a run keeps. From half of that on, it waits only for the best copy of each
@@ -46,6 +48,18 @@ pub struct Run {
     pub awaited: u64,
     /// The newest round that each holder has flushed.
     pub flushed: BTreeMap<CopyId, u64>,
+    /// The nodes that read the changes of the result.
+    pub readers: Readers,
+}
+
+/// The nodes that have views over the result of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Readers {
+    /// A random number. It changes when the rows change in a way that no journal shows: by an
+    /// erasure, or while there are no readers.
+    pub token: u64,
+    /// The round after which each node needs the changes.
+    pub needs: BTreeMap<NodeId, u64>,
 }
 
 /// One step of all shards.
@@ -107,6 +121,25 @@ pub enum RoundChange {
     Await(RoundId),
     /// Reports the rounds that some copies have flushed.
     Flushed(Vec<(CopyId, RoundId)>),
+    /// Records that a node needs the changes of the result after a round.
+    Need {
+        /// The node.
+        node: NodeId,
+        /// The round.
+        after: RoundId,
+        /// A random number, which becomes the token of the readers if this is the first.
+        token: u64,
+    },
+    /// Records that a node has no view over a generation any more.
+    Release(NodeId, ViewId),
+}
+
+impl Readers {
+    /// Returns the round after which some node needs the changes, if any does.
+    #[must_use]
+    pub fn first_needed(&self) -> Option<u64> {
+        self.needs.values().copied().min()
+    }
 }
 
 impl Round {
@@ -137,6 +170,7 @@ impl Run {
             erased,
             awaited: 0,
             flushed: BTreeMap::new(),
+            readers: Readers::default(),
         }
     }
 
@@ -203,6 +237,7 @@ impl Run {
         }
         if let Some(id) = next_erasure.filter(|_| !self.is_erasing()) {
             self.erased = id;
+            self.readers.token = self.readers.token.wrapping_add(1);
             self.add_urgent(RoundKind::Erase(id));
         }
     }
@@ -259,6 +294,19 @@ impl Runs {
                     }
                 }
             }
+            RoundChange::Need { node, after, token } => {
+                if let Some(Run { readers, .. }) = self.with_round(after) {
+                    if readers.needs.is_empty() {
+                        readers.token = token;
+                    }
+                    readers.needs.insert(node, after.number);
+                }
+            }
+            RoundChange::Release(node, view) => {
+                if let Some(run) = self.0.get_mut(&view) {
+                    Arc::make_mut(run).readers.needs.remove(&node);
+                }
+            }
         }
     }
 
@@ -284,8 +332,9 @@ impl Meta {
     pub(super) fn recovered_runs(&self) -> Arc<Runs> {
         let mut runs = Runs::clone(&self.runs);
         runs.0.retain(|view, _| self.holds.lost(*view).is_some());
-        for run in runs.0.values_mut() {
-            Arc::make_mut(run).flushed.clear();
+        for run in runs.0.values_mut().map(Arc::make_mut) {
+            run.flushed.clear();
+            run.readers = Readers::default();
         }
         Arc::new(runs)
     }
@@ -338,6 +387,9 @@ impl Meta {
             let erasure = history.and_then(|history| history.erasures.after(run.erased).next());
             let holders = self.holders_of(view, &ViewPlacement::default());
             run.settle(&holders, erasure.map(|erasure| erasure.id));
+            run.readers.needs.retain(|node, _| {
+                self.members().get(node).is_some_and(|member| member.is_member() && member.alive)
+            });
             runs.0.insert(view.id, Arc::new(run));
         }
         self.runs = Arc::new(runs);
@@ -353,7 +405,6 @@ impl Meta {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::ids::NodeId;
     use crate::stream::Frontier;
 
     pub const ORIGIN: RoundId = RoundId { view: ViewId(3), run: 7, number: 0 };
@@ -404,6 +455,33 @@ pub(super) mod tests {
         assert_eq!((run.newest(), run.last().kind), (2, RoundKind::Erase(44)));
         settle(&mut run, [2; 4], None);
         assert_eq!((run.newest(), run.last().kind), (3, RoundKind::Patch));
+    }
+
+    #[test]
+    fn the_token_of_the_readers_lasts_until_the_last_has_gone_or_rows_are_erased() {
+        let mut runs = Runs([(ORIGIN.view, Arc::new(run_of(9)))].into());
+        let need = |node, number, token| RoundChange::Need {
+            node: NodeId(node),
+            after: RoundId { number, ..ORIGIN },
+            token,
+        };
+        let release = |node| RoundChange::Release(NodeId(node), ORIGIN.view);
+        let steps = [
+            (need(1, 4, 70), 70, Some(4)),
+            (need(2, 6, 80), 70, Some(4)),
+            (need(1, 10, 90), 70, Some(4)),
+            (release(1), 70, Some(6)),
+            (release(2), 70, None),
+            (need(2, 9, 90), 90, Some(9)),
+        ];
+        for (change, token, needed) in steps {
+            runs.apply(change, 0);
+            let readers = &runs.of(ORIGIN.view).unwrap().readers;
+            assert_eq!((readers.token, readers.first_needed()), (token, needed));
+        }
+        let mut run = Run::clone(runs.of(ORIGIN.view).unwrap());
+        settle(&mut run, [9; 4], Some(44));
+        assert_ne!(run.readers.token, 90);
     }
 
     #[test]

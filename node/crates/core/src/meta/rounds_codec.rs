@@ -8,18 +8,20 @@
 //! round:  kind | cut: positions | closed i64
 //! change: 1 u8 | view u64 | former: optional u64 | run u64 | fingerprint u64 | round
 //!         or: 2 u8 | id | list of round; 3 u8 | id; 4 u8 | list of (copy | id)
+//!         or: 5 u8 | node u64 | id | token u64; 6 u8 | node u64 | view u64
 //! runs:   list of (settled: id | round | fingerprint u64 | erased u64 | awaited u64
 //!                  | later: list of round | flushed: list of (copy | number u64))
+//! readers: for each run, token u64 | list of (node u64 | number u64)
 //! ```
 
 use std::sync::Arc;
 
 use super::holds::CopyId;
 use super::holds_codec::{decode_positions, encode_positions};
-use super::rounds::{Round, RoundChange, RoundId, RoundKind, Run, Runs};
+use super::rounds::{Readers, Round, RoundChange, RoundId, RoundKind, Run, Runs};
 use super::view_codec::{decode_optional, encode_optional};
 use crate::codec::{Malformed, Reader, Writer};
-use crate::ids::ViewId;
+use crate::ids::{NodeId, ViewId};
 use crate::time::Time;
 
 /// The least size of an item in any of the lists.
@@ -108,6 +110,17 @@ impl RoundChange {
                     id.encode(writer);
                 }
             }
+            RoundChange::Need { node, after, token } => {
+                writer.u8(5);
+                writer.u64(node.0);
+                after.encode(writer);
+                writer.u64(*token);
+            }
+            RoundChange::Release(node, view) => {
+                writer.u8(6);
+                writer.u64(node.0);
+                writer.u64(view.0);
+            }
         }
     }
 
@@ -130,6 +143,12 @@ impl RoundChange {
                 }
                 Ok(RoundChange::Flushed(copies))
             }
+            5 => Ok(RoundChange::Need {
+                node: NodeId(reader.u64()?),
+                after: RoundId::decode(reader)?,
+                token: reader.u64()?,
+            }),
+            6 => Ok(RoundChange::Release(NodeId(reader.u64()?), ViewId(reader.u64()?))),
             found => Err(Malformed::Unknown { what: "change of rounds", found: found.into(), at }),
         }
     }
@@ -168,12 +187,37 @@ impl Runs {
         }
         Ok(runs)
     }
+
+    /// Returns true if a checkpoint must have the readers.
+    pub(super) fn has_readers(&self) -> bool {
+        self.0.values().any(|run| run.readers != Readers::default())
+    }
+
+    pub(super) fn encode_readers(&self, writer: &mut Writer) {
+        for Readers { token, needs } in self.0.values().map(|run| &run.readers) {
+            writer.u64(*token);
+            writer.count(needs.len());
+            for (node, number) in needs {
+                writer.u64(node.0);
+                writer.u64(*number);
+            }
+        }
+    }
+
+    pub(super) fn decode_readers(&mut self, reader: &mut Reader<'_>) -> Result<(), Malformed> {
+        for Run { readers, .. } in self.0.values_mut().map(Arc::make_mut) {
+            readers.token = reader.u64()?;
+            for _ in 0..reader.count(ITEM_BYTES_MIN)? {
+                readers.needs.insert(NodeId(reader.u64()?), reader.u64()?);
+            }
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ids::NodeId;
     use crate::meta::rounds::tests::{ORIGIN, round};
 
     fn halves(halves: &[u32]) -> Vec<u8> {
@@ -206,6 +250,11 @@ mod tests {
                 RoundChange::Flushed(vec![(copy, ORIGIN)]),
                 [vec![4], halves(&[1, 2, 0, 4]), id.clone()].concat(),
             ),
+            (RoundChange::Release(copy.node, view), [vec![6], halves(&[2, 0, 3, 0])].concat()),
+            (
+                RoundChange::Need { node: copy.node, after: ORIGIN, token: 8 },
+                [vec![5], halves(&[2, 0]), id.clone(), halves(&[8, 0])].concat(),
+            ),
         ];
         let mut runs = Runs::default();
         for (change, bytes) in changes {
@@ -221,6 +270,13 @@ mod tests {
         let mut writer = Writer::new();
         runs.encode(&mut writer);
         assert_eq!(writer.finish(), bytes);
-        assert_eq!(Runs::decode(&mut Reader::new(&bytes)), Ok(runs));
+        let mut decoded = Runs::decode(&mut Reader::new(&bytes)).unwrap();
+
+        let bytes = halves(&[8, 0, 1, 2, 0, 0, 0]);
+        let mut writer = Writer::new();
+        runs.encode_readers(&mut writer);
+        assert_eq!(writer.finish(), bytes);
+        decoded.decode_readers(&mut Reader::new(&bytes)).unwrap();
+        assert_eq!(decoded, runs);
     }
 }

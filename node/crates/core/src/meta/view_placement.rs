@@ -6,7 +6,7 @@
 //! 1. A view that builds on the state of others is placed like the first of those, its *anchor*.
 //! 2. The holders are as many, and as far apart, as the replicas of the most demanding input.
 //! 3. A dead holder keeps its place, and the next node stands in for it.
-//! 4. The holders of a view also hold the views whose changes it reads.
+//! 4. The holders of a view also hold the views whose changes it reads, unless those have shards.
 //!
 //! Nodes of different releases must agree, so a change to these rules needs a cluster version.
 
@@ -53,7 +53,7 @@ impl ViewPlacement {
         for view in views.values().flat_map(|entry| entry.next.iter().chain([&entry.current])) {
             let view = &view.definition;
             let below = stored_inputs(view, streams, views);
-            let anchor = below.iter().find(|input| !builds_on_others(input, streams, views));
+            let anchor = below.iter().find(|input| is_lowest(input, streams, views));
             let inputs = Inputs::of(&view.reads, streams, views).streams;
             let nodes = holders(&anchor.unwrap_or(&view).name, most_demanding(&inputs), &members);
             let is_stored = view.options.dataflow || view.options.needs_rows();
@@ -90,7 +90,12 @@ fn builds_on_others(view: &ViewDefinition, streams: &Streams, views: &Views) -> 
     !view.has_state() || Layering::of(view, streams, views) != Layering::Contained
 }
 
-/// Returns the views whose stored rows a view builds on, at any depth.
+/// Returns true for a view with state that needs no other state on its node.
+fn is_lowest(view: &ViewDefinition, streams: &Streams, views: &Views) -> bool {
+    view.has_state() && !stored_inputs(view, streams, views).iter().any(|it| it.has_state())
+}
+
+/// Returns the views without shards whose stored rows a view builds on, at any depth.
 fn stored_inputs<'a>(
     view: &'a ViewDefinition,
     streams: &Streams,
@@ -104,7 +109,7 @@ fn stored_inputs<'a>(
         }
         for entry in reader.reads.iter().filter_map(|name| views.get(name)) {
             let input = &entry.current.definition;
-            if found.insert(&input.name, input).is_none() {
+            if input.options.sharding.is_none() && found.insert(&input.name, input).is_none() {
                 readers.push(input);
             }
         }

@@ -88,7 +88,8 @@ impl Dataflows {
         for (shard, status) in self.statuses(view) {
             let Some(position) = status.progress.round else { continue };
             let newest = position.round + u64::from(position.is_changing);
-            if position.trimmed < newest
+            let trimmed = position.journal.map_or(newest, |journal| journal.trimmed);
+            if position.trimmed.min(trimmed) < newest
                 && let Some(copy) = self.existing_shard(view, shard)
             {
                 copy.rounds.erased_through.fetch_max(newest, Ordering::Relaxed);
@@ -227,8 +228,9 @@ impl Shard {
         Ok(Shard { plan: of.plan.of_shard(self.plan.shard)?, of, ..self.clone() })
     }
 
-    /// Deletes the blocks of the settled rounds from an open state.
+    /// Deletes the blocks of the settled rounds from an open state, and what its readers have had.
     async fn trim(&self, mut state: WriteGuard, run: &Run) -> Result<WriteGuard, SqlError> {
+        state = self.trim_journal(state, run).await?;
         let position = self.position(&mut state)?;
         let trimmed = run.settled.min(position.round);
         let rounds = position.trimmed + 1..trimmed + 1;

@@ -7,17 +7,25 @@
 //! 4. `whole` computes what needs the state of all shards: other shards, further aggregates and
 //!    erasures. It writes to an `overlay`.
 //! 5. `reads` takes the snapshots of one round, and `following` merges the changes of each.
+//!    `marks` makes the cut of a statement a round.
+//! 6. Other views read the shards' `journal`, up to the cuts that `reader_cuts` chooses.
 
 mod driver;
 mod following;
+mod journal;
+mod marks;
 mod opening;
 mod overlay;
 mod proposal;
 mod pull;
+mod reader_cuts;
 mod reads;
 mod round;
 mod serving;
 mod whole;
 
+pub(crate) use self::journal::{SILENCE_MAX, ShardChanges};
+pub(crate) use self::marks::ChosenRound;
+pub use self::marks::{RoundMarks, Rounds};
 pub use self::opening::restored_run;
-pub use self::reads::{CopyReport, RoundMark};
+pub use self::reads::CopyReport;

@@ -1,43 +1,31 @@
 //! Reads all shards of a view with stages as they are after one round.
-//!
-//! A statement that reads other relations too makes its own cut a round. It is overtaken if another
-//! round gets in between, and then keeps the turn to propose while it chooses its next cut.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::NodeId;
-use alluvium_core::meta::rounds::{Round, RoundChange, RoundId, RoundKind, Run};
-use alluvium_core::time::Time;
+use alluvium_core::meta::rounds::RoundId;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use futures::future::{join_all, try_join_all};
 use futures::stream::{self, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
-use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
+use super::marks::{ChosenRound, Rounds};
 use crate::maintainer::changed;
 use crate::pins::FragmentOutput;
 use crate::remote::{HEDGE_DELAY, Part, RemoteRows};
-use crate::request::{Frontiers, includes};
+use crate::request::Frontiers;
 use crate::round_request::{Report, RoundRequest};
 use crate::shards::{Shards, first};
 
 /// The time for which a read is tried again after its first failure. It outlasts the detection of a
 /// failed node.
-const RETRY_PERIOD: Duration = Duration::from_secs(20);
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const RETRY_PERIOD: Duration = Duration::from_secs(20);
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 
 /// The longest wait for the report of a copy.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(2);
-
-/// A round from which on a statement can choose its cut.
-pub struct RoundMark {
-    /// The cut of that round.
-    pub floor: Frontiers,
-    of: Shards,
-    turn: Mutex<Option<FragmentOutput>>,
-}
 
 /// The condition of one holder's copy.
 #[derive(Debug)]
@@ -118,15 +106,19 @@ impl Shards {
         }
     }
 
-    /// Like [`Shards::bookmark`], for a view with stages.
-    pub async fn mark_round(self, has_precedence: bool) -> Result<RoundMark, SqlError> {
-        let mut turn = None;
-        if has_precedence {
-            turn = self.take_turn().await;
-            self.host.refresh_catalog().await?;
+    /// Returns the snapshots after the view's round among `rounds`, or `None` if they are gone.
+    pub async fn read_at(&self, rounds: &Rounds) -> Result<Option<RemoteRows>, SqlError> {
+        self.read_chosen(rounds.of(&self.view)?).await
+    }
+
+    pub(crate) async fn read_chosen(
+        &self,
+        round: ChosenRound,
+    ) -> Result<Option<RemoteRows>, SqlError> {
+        match Box::pin(self.lease_round(round.id)).await {
+            Err(error) if is_transient(&error) => Ok(None),
+            rows => rows.map(Some),
         }
-        let floor = self.open_run().await?.last().cut.clone();
-        Ok(RoundMark { floor, of: self, turn: turn.into() })
     }
 
     /// Returns the chunks of each shard's state after one round that includes `floor`.
@@ -166,42 +158,4 @@ impl Shards {
         }
         join_all(each).await
     }
-}
-
-impl RoundMark {
-    /// Returns the snapshots at exactly `cut`, or `None` if the statement has been overtaken.
-    pub async fn read_at(self, cut: &Frontiers) -> Result<Option<RemoteRows>, SqlError> {
-        let RoundMark { of, turn, .. } = self;
-        let mut turn = turn.into_inner();
-        let mut run = of.open_run().await?;
-        let needs_round =
-            |run: &Run| number_at(run, cut).is_none() && includes(cut, &run.last().cut);
-        if needs_round(&run) && turn.is_none() {
-            turn = of.take_turn().await;
-            run = of.open_run().await?;
-        }
-        if needs_round(&run) {
-            let round = Round { kind: RoundKind::Cut, cut: cut.clone(), closed: Time::default() };
-            let seen = of.round_id(&run, run.newest());
-            of.host.change_rounds(RoundChange::Add(seen, vec![round])).await?;
-            run = of.open_run().await?;
-        }
-        drop(turn);
-        let Some(number) = number_at(&run, cut) else { return Ok(None) };
-        match Box::pin(of.lease_round(of.round_id(&run, number))).await {
-            Err(error) if is_transient(&error) => Ok(None),
-            rows => rows.map(Some),
-        }
-    }
-}
-
-/// Returns the newest round at exactly `cut`, unless an erasure has followed it.
-fn number_at(run: &Run, cut: &Frontiers) -> Option<u64> {
-    let rounds =
-        (run.settled..=run.newest()).rev().filter_map(|number| Some((number, run.round(number)?)));
-    let mut later = rounds
-        .take_while(|(_, round)| round.includes(cut) && !matches!(round.kind, RoundKind::Erase(_)));
-    later
-        .find(|(_, round)| round.is_readable() && includes(cut, &round.cut))
-        .map(|(number, _)| number)
 }

@@ -14,7 +14,7 @@ use alluvium_core::meta::rounds::{Round, RoundId, RoundKind, Run};
 use alluvium_core::stream::Stream;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::{
-    Block, EntryPage, Progress, StepError, Stored, Supplied, Writes, outbox_range,
+    Block, EntryPage, Progress, RoundJournal, StepError, Stored, Supplied, Writes, outbox_range,
 };
 
 use super::driver::Shard;
@@ -29,6 +29,10 @@ use crate::step_size::StepSize;
 
 /// The part of a step's memory that the rows from the inbox may take while they are encoded.
 const INBOX_SHARE: usize = 8;
+
+/// The most encoded rows that a step takes from the inbox. A step needs about fifty times their
+/// size, on each node and however small its share of the view is.
+const INBOX_BYTES_MAX: usize = 512 << 10;
 
 /// The most rounds by which a copy may be behind when it begins to count as built.
 const NEAR_ROUNDS_MAX: u64 = 4;
@@ -164,6 +168,9 @@ impl Shard {
         let marks = progress.marks.clone();
         let position = progress.round_mut();
         position.is_changing = !matches!(round.kind, RoundKind::Erase(_));
+        if !run.readers.needs.is_empty() {
+            position.journal.get_or_insert(RoundJournal::new(position.round));
+        }
         position.before.clone_from(&marks);
         position.after = marks;
         position.after.closed.until = position.after.closed.until.max(round.closed);
@@ -189,6 +196,9 @@ impl Shard {
             position.stage = 0;
             position.is_changing = false;
             position.before = Default::default();
+            if let Some(journal) = position.journal.as_mut().filter(|_| erased.is_some()) {
+                journal.complete_after = number;
+            }
             progress.marks = std::mem::take(&mut position.after).after_sweep();
             progress.frontiers = cut;
             progress.erased = erased.unwrap_or(progress.erased);
@@ -309,6 +319,7 @@ impl Shard {
             let rows_max = size.events_max as usize;
             let take = move || {
                 let bytes_max = shard.dataflows.step_bytes_max.div_ceil(INBOX_SHARE);
+                let bytes_max = bytes_max.min(INBOX_BYTES_MAX);
                 let taken = shard.stages().take_rows(
                     &*shard.copy.store,
                     progress.round_mut(),

@@ -43,7 +43,9 @@ impl Maintainer<'_> {
             of.maintained(plan.shard).ok_or_else(|| SqlError::unavailable("its node has no copy"))
         };
         match request {
-            RoundRequest::Pull(_) | RoundRequest::Follow(_) if !plan.has_stages() => {
+            RoundRequest::Pull(_) | RoundRequest::Follow(_) | RoundRequest::Changes(..)
+                if !plan.has_stages() =>
+            {
                 Err(changed(&view))
             }
             RoundRequest::Keep(_) if plan.shards().is_some() => Err(changed(&view)),
@@ -54,6 +56,7 @@ impl Maintainer<'_> {
                 self.grant(offer, &plan, progress, stream::pending().boxed())
             }
             RoundRequest::Follow(run) => shard()?.follow(run).await,
+            RoundRequest::Changes(after, until) => shard()?.send_changes(after, until).await,
             RoundRequest::Keep(run) => {
                 let shard = shard()?;
                 let (former, _) = Box::pin(shard.stepper().read_predecessor(&view)).await?;

@@ -92,6 +92,19 @@ impl Context {
         has_work.then(|| self.compiler.cheap_companion(of, streams, views)).flatten()
     }
 
+    /// Returns the [`Context::query_companion`] if it may be built although nothing needs it. One
+    /// over a view with shards may not, because its state could outgrow its node.
+    fn unasked_companion(
+        &self,
+        of: &ReferencedView,
+        streams: &StreamCatalog,
+        views: &ViewCatalog,
+    ) -> Option<ReferencedView> {
+        let companion = self.query_companion(of, streams, views)?;
+        let fits = companion.compiled.dataflow.iter().all(|plan| plan.layers.sharded.is_empty());
+        fits.then_some(companion)
+    }
+
     /// Returns the [`Context::query_companion`] if it has a copy that a query may read.
     pub(super) fn built_companion(
         &self,
@@ -142,7 +155,7 @@ impl Context {
         let (streams, views) = self.host.catalogs();
         for known in named {
             if let Some(of) = self.referenced(&known.view, &streams, &views)
-                && let Some(companion) = self.query_companion(&of, &streams, &views)
+                && let Some(companion) = self.unasked_companion(&of, &streams, &views)
             {
                 let id = companion.view.id;
                 if self.holds_whole(&companion.view) {
@@ -172,7 +185,7 @@ impl Context {
         let Some(of) = self.referenced(view, &streams, &views) else { return Vec::new() };
         let options = &view.definition.options;
         let is_ranked = is_large && view.definition.materialized && of.compiled.ranks_at_read();
-        let ranked = is_ranked.then(|| self.query_companion(&of, &streams, &views)).flatten();
+        let ranked = is_ranked.then(|| self.unasked_companion(&of, &streams, &views)).flatten();
         let has_rows = options.needs_rows();
 
         let mut companions = Vec::new();
@@ -207,7 +220,7 @@ impl Context {
 /// Returns the notices about what the folds and views below some stored rows leave out.
 pub(super) fn input_notices(rows: &RowsTable, reading: &Reading) -> Vec<String> {
     let mut notices = Vec::new();
-    for (below, omitted) in rows.plan.layers.below.iter().zip(&reading.omitted) {
+    for (below, omitted) in rows.plan.layers.all().zip(&reading.omitted) {
         let name = &below.view.definition.name;
         notices.extend(quarantine_notice(name, omitted.events));
         notices.extend(quarantined_rows_notice(name, omitted.rows));

@@ -188,6 +188,10 @@ impl ShardHost for Context {
         self.host.shard_holders(view, shard)
     }
 
+    fn own_node(&self) -> NodeId {
+        self.host.own_node()
+    }
+
     fn runs(&self) -> watch::Receiver<Arc<Runs>> {
         self.host.runs()
     }
@@ -259,7 +263,7 @@ impl Context {
     pub(crate) fn deletions_below(&self, view: ViewId, plan: &DataflowPlan) -> Deletions {
         let holds = self.host.view_holds();
         let views = self.host.views();
-        let ids = plan.layers.below.iter().map(|below| below.view.id).chain([view]);
+        let ids = plan.layers.all().map(|below| below.view.id).chain([view]);
         let erasures = ids.map(ViewId::generation).filter_map(|id| {
             // The heir of a fold is as new as the `DELETE` that has ended its predecessor.
             let history = holds.as_ref().and_then(|holds| holds.history(id));

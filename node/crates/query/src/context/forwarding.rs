@@ -15,7 +15,7 @@ use alluvium_dataflow::request::{Frontiers, merge};
 use alluvium_dataflow::shards::{Leases, Shards};
 use alluvium_dataflow::snapshot::{Bookmark, Snapshot};
 use alluvium_dataflow::snapshot_request::Need;
-use alluvium_dataflow::staged::RoundMark;
+use alluvium_dataflow::staged::Rounds;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
 
@@ -42,7 +42,8 @@ pub(crate) enum Reached {
 pub(super) enum Marked {
     Here(Bookmark),
     Elsewhere(RemoteRows),
-    Staged(RoundMark),
+    /// The statement marks the rounds of all such views together.
+    Staged(Shards),
     /// Shards before cluster version 11.
     Stopped(Leases),
 }
@@ -67,7 +68,7 @@ impl Marked {
                 let progress = bookmarks.progress();
                 (progress.frontiers, progress.time)
             }
-            Marked::Staged(mark) => (mark.floor.clone(), None),
+            Marked::Staged(_) => (Frontiers::new(), None),
             Marked::Stopped(leases) => {
                 let mut floor = Frontiers::new();
                 leases.progress.iter().for_each(|shard| merge(&mut floor, &shard.frontiers));
@@ -184,7 +185,7 @@ impl Context {
                 .map(Marked::Here);
         };
         if rows.plan.has_stages() {
-            return Box::pin(shards.mark_round(has_precedence)).await.map(Marked::Staged);
+            return Ok(Marked::Staged(shards));
         }
         if self.has_snapshots() {
             return Box::pin(shards.bookmark(has_precedence)).await.map(Marked::Elsewhere);
@@ -200,7 +201,7 @@ impl Context {
         &self,
         rows: &RowsTable,
         marked: Marked,
-        pins: &Pins,
+        (pins, rounds): (&Pins, &Rounds),
         time: Option<Time>,
     ) -> Result<Option<Reading>, SqlError> {
         let plan = &rows.plan;
@@ -213,8 +214,8 @@ impl Context {
                 let found = bookmarks.read_at(&frontiers(plan, pins), time).await?;
                 found.map(|found| Reading::remote(plan, found))
             }
-            Marked::Staged(mark) => {
-                let found = Box::pin(mark.read_at(&frontiers(plan, pins))).await?;
+            Marked::Staged(shards) => {
+                let found = Box::pin(shards.read_at(rounds)).await?;
                 found.map(|found| Reading::remote(plan, found))
             }
             Marked::Stopped(leases) => {

@@ -20,6 +20,7 @@ use alluvium_dataflow::ranges::Pins;
 use alluvium_dataflow::reading::Reading;
 use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::shards::Shards;
+use alluvium_dataflow::staged::RoundMarks;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::tree::PlanTree;
 use alluvium_views::fold::Selection;
@@ -52,9 +53,9 @@ pub(crate) struct Physical {
 }
 
 /// The outcome of an attempt to read at one cut.
-enum Attempt<'a> {
+enum Attempt {
     Read(Vec<Reading>),
-    OvertakenBy(&'a View),
+    OvertakenBy(Arc<View>),
 }
 
 /// The folds of one stream, with the groups that were asked for and those that were read.
@@ -217,7 +218,7 @@ impl Context {
             match Box::pin(self.try_cut(freshness, scanned, places, pins, 1 < attempts)).await? {
                 Attempt::Read(readings) => return Ok(readings),
                 Attempt::OvertakenBy(view) if attempts == ATTEMPTS_MAX => {
-                    return Err(overtaken(view));
+                    return Err(overtaken(&view));
                 }
                 Attempt::OvertakenBy(_) => {}
             }
@@ -226,42 +227,59 @@ impl Context {
 
     /// Chooses a cut and reads everything there. `places` has the nodes of each dataflow, unless
     /// that is this node's copy. An attempt that is overtaken has no effect.
-    async fn try_cut<'a>(
+    async fn try_cut(
         &self,
         freshness: &Freshness,
-        scanned: &Scanned<'a>,
+        scanned: &Scanned<'_>,
         places: Vec<Option<Shards>>,
         pins: &mut Pins,
         has_precedence: bool,
-    ) -> Result<Attempt<'a>, SqlError> {
+    ) -> Result<Attempt, SqlError> {
         // The dataflows stand at cuts of different streams, whose union need not be a cut.
         let mut floors: Frontiers = pins.iter().map(|(id, (_, pins))| (*id, ends(pins))).collect();
         let mut time = None;
+        let mut raise_floors = |view: &View, own_floors: &Frontiers| {
+            for (stream, reached) in own_floors {
+                let Some(floor) = floors.get_mut(stream) else { continue };
+                floor.merge(reached);
+                if freshness.is_exact(*stream) && *floor != ends(&pins[stream].1) {
+                    return Err(passed(&view.definition.name));
+                }
+            }
+            Ok(())
+        };
         let mut marks = Vec::new();
+        let mut staged = Vec::new();
         for (table, shards) in scanned.dataflows.iter().zip(places) {
             let marked = self.mark(table, shards, (pins, freshness), has_precedence).await?;
             let (own_floors, own_time) = marked.floor();
             time = time.max(own_time);
-            for (stream, reached) in &own_floors {
-                let Some(floor) = floors.get_mut(stream) else { continue };
-                floor.merge(reached);
-                if freshness.is_exact(*stream) && *floor != ends(&pins[stream].1) {
-                    return Err(passed(&table.view.definition.name));
-                }
-            }
+            raise_floors(&table.view, &own_floors)?;
             marks.push(marked);
+            staged.extend(table.plan.has_stages().then(|| self.shards(&table.view, &table.plan)));
+            staged.extend(self.maintainer().sharded_below(&table.plan));
         }
+
+        // The turns to add rounds come last, because the advance of a reader may wait for one.
+        let round_marks = Box::pin(RoundMarks::take(staged, has_precedence)).await?;
+        round_marks.floors().try_for_each(|(view, floor)| raise_floors(view, floor))?;
         let mut cut = pins.clone();
         let folds = self.move_to_cut(freshness, scanned, floors, &mut cut).await?;
+        let rounds = match Box::pin(round_marks.rounds_at(&cut)).await? {
+            Ok(rounds) => rounds,
+            Err(view) => return Ok(Attempt::OvertakenBy(view)),
+        };
 
         // No dataflow waits for another.
         let mut reads = Vec::new();
         for (table, marked) in scanned.dataflows.iter().zip(marks) {
-            reads.push(self.read_marked(table, marked, &cut, time));
+            reads.push(self.read_marked(table, marked, (&cut, &rounds), time));
         }
         let mut readings = Vec::new();
         for (table, reading) in scanned.dataflows.iter().zip(try_join_all(reads).await?) {
-            let Some(reading) = reading else { return Ok(Attempt::OvertakenBy(&table.view)) };
+            let Some(reading) = reading else {
+                return Ok(Attempt::OvertakenBy(Arc::clone(&table.view)));
+            };
             readings.push(reading);
         }
 

@@ -124,7 +124,7 @@ impl StoredRows {
     #[must_use]
     pub fn has_erasures(&self, host: &dyn Host) -> bool {
         // Generations get ascending ids, so an input that is newer has replaced another.
-        let below = self.rows.plan.layers.below.iter().map(|below| below.view.id.generation());
+        let below = self.rows.plan.layers.all().map(|below| below.view.id.generation());
         let holds = host.view_holds();
         below.chain([self.id()]).any(|id| {
             let history = holds.as_ref().and_then(|holds| holds.history(id));

@@ -88,6 +88,11 @@ pub trait ViewHost: Send + Sync {
         Err(without_views())
     }
 
+    /// Returns the id of this node.
+    fn own_node(&self) -> NodeId {
+        NodeId(0)
+    }
+
     /// Follows the rounds of the views with stages.
     fn runs(&self) -> watch::Receiver<Arc<Runs>> {
         watch::Sender::default().subscribe()

@@ -56,6 +56,7 @@ mod runtime_filters;
 mod schemas;
 mod session_zone;
 mod shard_subscriptions;
+mod sharded_inputs;
 mod slt;
 mod snapshots;
 mod sources;

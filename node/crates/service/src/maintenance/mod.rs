@@ -18,7 +18,9 @@ use std::sync::Arc;
 use alluvium_dataflow::copies::Dataflows;
 use tokio::runtime::Handle;
 
-use crate::node::{Node, dataflows, flush_reports, round_reports, session, warm_up};
+use crate::node::{
+    Node, dataflows, flush_reports, reader_reports, round_reports, session, warm_up,
+};
 use crate::{change_log, connector, tiering};
 
 /// Starts these loops, and those of the dataflows, the change logs, the connectors and tiering.
@@ -27,6 +29,7 @@ pub fn start(node: &Arc<Node>, dataflows: Arc<Dataflows>, io: &Handle) {
     node.query_runtime.spawn(erasure::run(node.clone()));
     node.query_runtime.spawn(growth::run(node.clone()));
     node.query_runtime.spawn(compaction::run(node.clone(), dataflows.clone()));
+    node.query_runtime.spawn(reader_reports::run(node.clone(), dataflows.clone()));
     node.query_runtime.spawn(dataflows::run(node.clone(), dataflows));
     node.query_runtime.spawn(stream_indexes::run(node.clone()));
     node.query_runtime.spawn(topic_compaction::run(node.clone()));

@@ -47,8 +47,8 @@ const FIRST_TRIM: Duration = Duration::from_secs(5);
 const COMPANION_REST: u32 = 3;
 const COMPANION_REST_MAX: Duration = Duration::from_secs(2);
 
-/// The least time between two rounds that shard 0 adds, without and with subscribers. It grows by
-/// as much with each [`ROUNDS_PER_INTERVAL`] rounds that are not settled.
+/// The least time between two rounds that shard 0 or a reader adds, without and with subscribers.
+/// That of shard 0 grows by as much with each [`ROUNDS_PER_INTERVAL`] rounds that are not settled.
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 const URGENT_ROUND_INTERVAL: Duration = Duration::from_millis(10);
 const ROUNDS_PER_INTERVAL: u64 = 128;
@@ -170,7 +170,8 @@ impl CopyUpkeep {
             }
             let wait = wait.into_iter().chain(trim_in).min();
             let id = assignment.view.id;
-            let extent = |run: &Arc<Run>| (run.id, run.settled, run.newest());
+            let extent =
+                |run: &Arc<Run>| (run.id, run.settled, run.newest(), run.readers.first_needed());
             let known = run.as_ref().map(extent);
             let rounds =
                 async { runs.wait_for(|runs| runs.of(id).map(extent) != known).await.is_ok() };
@@ -238,8 +239,11 @@ impl CopyUpkeep {
             return Due::After(ROUND_RETRY_DELAY);
         }
         let position = status.progress.round.as_ref().filter(|position| position.run == run.id);
-        let is_current =
-            position.is_some_and(|at| run.newest() <= at.round && run.settled <= at.trimmed);
+        let is_current = position.is_some_and(|at| {
+            run.newest() <= at.round
+                && run.settled <= at.trimmed
+                && !at.has_spare_changes(run.readers.first_needed())
+        });
         let has_changed = last.view != assignment.view || last.inputs != assignment.inputs;
         if has_changed || !status.progress.index_work.is_empty() || !is_current && run.newest() != 0
         {
@@ -282,14 +286,19 @@ impl CopyUpkeep {
         // The lag includes the deferred work that a cancelled statement can leave behind.
         let lag = Lag::of(&self.node.streams, status, self.node.cluster.clock().physical());
         let has_remote_events = lag.has_remote && self.watch_remote(&assignment.view, status);
-        if has_remote_events || lag.events != 0 || self.dataflows.has_unread(status) {
+        let runs = Arc::clone(&self.node.cluster.runs().borrow());
+        let has_unread = self.dataflows.has_unread(status, &runs);
+        if has_remote_events || lag.events != 0 || has_unread {
+            let reads_rounds = progress.links.inputs.values().any(|it| runs.of(it.view).is_some());
             let found = self.dataflows.has_subscribers(assignment.view.id, self.shard);
             self.has_subscribers = found.unwrap_or(self.has_subscribers);
             let rest = (COMPANION_REST * last.took).min(COMPANION_REST_MAX);
             return Due::After(match assignment.view.id.companion() {
+                _ if self.has_subscribers && reads_rounds => URGENT_ROUND_INTERVAL,
                 _ if self.has_subscribers => URGENT_INTERVAL,
+                _ if reads_rounds => ROUND_INTERVAL,
                 // Remote events can wait behind a transaction, and each attempt costs requests.
-                _ if lag.events == 0 && !self.dataflows.has_unread(status) => POLL_INTERVAL,
+                _ if lag.events == 0 && !has_unread => POLL_INTERVAL,
                 Some(_) => BATCH_INTERVAL.max(last.took + rest),
                 None => BATCH_INTERVAL,
             });

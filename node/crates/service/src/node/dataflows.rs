@@ -200,7 +200,8 @@ impl Supervisor {
             let kept = if view.is_table() { LEFT_SLICE_KEPT } else { LEFT_SHARD_KEPT };
             kept <= since.elapsed()
                 && !dataflows.was_read_within(view, shard, kept)
-                && dataflows.first_needed(view).is_none()
+                && (views[&view].0.definition.options.has_stages()
+                    || dataflows.first_needed(view).is_none())
                 && histories.can_spare(view, node.cluster.me())
                 && !views.values().any(|(heir, _)| inherits(node, heir, view, shard))
         }));

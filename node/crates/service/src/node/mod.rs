@@ -9,6 +9,7 @@ mod dataflow_health;
 pub mod dataflows;
 pub mod flush_reports;
 pub mod gauges;
+pub mod reader_reports;
 pub mod round_reports;
 pub mod session;
 pub mod warm_up;

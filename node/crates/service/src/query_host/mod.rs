@@ -507,6 +507,10 @@ impl ViewHost for NodeHost {
         self.change_views(MetaCommand::StorePlan(command)).await
     }
 
+    fn own_node(&self) -> NodeId {
+        self.cluster.me()
+    }
+
     fn runs(&self) -> tokio::sync::watch::Receiver<Arc<Runs>> {
         self.cluster.runs()
     }

@@ -59,10 +59,11 @@ impl Changes {
         Ok(Changes { rows: conform(schema, columns, weights.len())?, weights })
     }
 
-    pub(super) fn concat(
-        schema: &SchemaRef,
-        mut parts: Vec<Changes>,
-    ) -> Result<Changes, ArrowError> {
+    /// Returns the changes of all parts, in their order.
+    ///
+    /// # Errors
+    /// Fails if a part has other columns than `schema`.
+    pub fn concat(schema: &SchemaRef, mut parts: Vec<Changes>) -> Result<Changes, ArrowError> {
         parts.retain(|part| !part.is_empty());
         if parts.len() <= 1 {
             return Ok(parts.pop().unwrap_or_else(|| Changes::none(schema)));

@@ -21,6 +21,7 @@ use std::ops::{ControlFlow, Range};
 use alluvium_core::codec::{Malformed, Reader, Writer};
 
 use super::output::{KeyRange, OUTPUT_NODE};
+use super::round_journal::RoundJournal;
 use super::state::{StorageError, Stored, Writes, prefix_of};
 use super::watermark::Marks;
 
@@ -57,6 +58,8 @@ pub struct RoundPosition {
     pub before: Marks,
     /// The watermarks after it, once all shards have sent theirs.
     pub after: Marks,
+    /// The recent changes of the result, while other views read them. The progress encodes it.
+    pub journal: Option<RoundJournal>,
 }
 
 /// A message from one shard to another.
@@ -176,6 +179,7 @@ impl RoundPosition {
             skipped: reader.u64()?,
             before: Marks::decode(reader)?,
             after: Marks::decode(reader)?,
+            journal: None,
         })
     }
 }

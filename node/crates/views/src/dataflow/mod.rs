@@ -42,6 +42,7 @@
 //!     fold.
 //! 11. `stages` divides a graph among shards. `exchange` passes their changes through a `mailbox`,
 //!     and `traffic` counts those. `merged` reads their state as one, and `ownership` divides it.
+//!     A `round_journal` has the changes of their results.
 
 mod added_columns;
 mod band;
@@ -113,6 +114,7 @@ mod reach;
 mod replaced;
 mod rescued;
 mod result_log;
+mod round_journal;
 mod running;
 mod schedule;
 mod spill;
@@ -165,6 +167,7 @@ pub use self::reach::{Extent, Reach};
 pub use self::replaced::{Replaced, delete_entries, trim_replaced};
 pub use self::rescued::{Rescued, Slices};
 pub use self::result_log::ResultLog;
+pub use self::round_journal::RoundJournal;
 pub use self::running::{RunningTotal, RunningTotals};
 pub use self::spill::{
     Bookmark, ColumnReader, PartitionRows, Spills, StreamError, ValueStream, WindowFunction,

@@ -16,7 +16,9 @@
 //! | from version 8: has result log flag | result log, if so
 //!                   | diverged: list of (table u64 | list of (partition u32 | next offset u64))
 //! | from version 9: variant u64
-//! | from version 10: the position of a shard, as in `super::mailbox`
+//! | in version 10: the position of a shard, as in `super::mailbox`
+//! | from version 11: optional (that position | optional journal, as in `super::round_journal`)
+//!                    | quarantined below: list of (node u16 | rows i64)
 //! ```
 //!
 //! Version 2 is written whenever it suffices, so that the release which knows no other can go on
@@ -34,11 +36,12 @@ use super::index_work::IndexWork;
 use super::links::Links;
 use super::mailbox::RoundPosition;
 use super::result_log::ResultLog;
+use super::round_journal::RoundJournal;
 use super::spill::Spills;
 use super::succession::Inherited;
 use super::watermark::Marks;
 
-const VERSION: u8 = 10;
+const VERSION: u8 = 11;
 
 /// The state of a dataflow besides that of its operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -88,6 +91,8 @@ pub struct Progress {
     pub inherited: Option<Inherited>,
     /// The position in the rounds of the view, if the graph has stages.
     pub round: Option<Box<RoundPosition>>,
+    /// The rows that views with shards have quarantined, by the node that reads each. None is 0.
+    pub quarantined_below: BTreeMap<u16, i64>,
 }
 
 /// The size of some state.
@@ -124,6 +129,12 @@ impl Progress {
         self.round.get_or_insert_default()
     }
 
+    /// Records the number of rows that the input of a node has quarantined.
+    pub fn set_quarantined_below(&mut self, node: u16, rows: i64) {
+        self.quarantined_below.insert(node, rows);
+        self.quarantined_below.retain(|_, rows| *rows != 0);
+    }
+
     /// Returns true if some rows of the result are not stored in order.
     #[must_use]
     pub fn has_logged_rows(&self) -> bool {
@@ -142,7 +153,9 @@ impl Progress {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut writer = Writer::default();
-        let has_round = self.round.is_some();
+        let needs_version_11 = !self.quarantined_below.is_empty()
+            || self.round.as_ref().is_some_and(|round| round.journal.is_some());
+        let has_round = needs_version_11 || self.round.is_some();
         let has_variant = has_round || self.variant != 0;
         let has_diverged = has_variant || !self.diverged.is_empty();
         let has_log = has_diverged || self.result_log.is_some();
@@ -159,6 +172,7 @@ impl Progress {
             has_diverged,
             has_variant,
             has_round,
+            needs_version_11,
         ];
         writer.u8(2 + additions.map(u8::from).iter().sum::<u8>());
         writer.u64(self.fingerprint);
@@ -210,10 +224,37 @@ impl Progress {
         if has_variant {
             writer.u64(self.variant);
         }
-        if let Some(round) = &self.round {
+        if needs_version_11 {
+            self.encode_rounds(&mut writer);
+        } else if let Some(round) = &self.round {
             round.encode(&mut writer);
         }
         writer.finish().into()
+    }
+
+    fn encode_rounds(&self, writer: &mut Writer) {
+        writer.flag(self.round.is_some());
+        if let Some(round) = &self.round {
+            round.encode(writer);
+            writer.flag(round.journal.is_some());
+            round.journal.iter().for_each(|journal| journal.encode(writer));
+        }
+        writer.count(self.quarantined_below.len());
+        for (node, rows) in &self.quarantined_below {
+            writer.u16(*node);
+            writer.i64(*rows);
+        }
+    }
+
+    fn decode_rounds(&mut self, reader: &mut Reader<'_>) -> Result<(), Malformed> {
+        if reader.flag()? {
+            let round = self.round.insert(Box::new(RoundPosition::decode(reader)?));
+            round.journal = reader.flag()?.then(|| RoundJournal::decode(reader)).transpose()?;
+        }
+        for _ in 0..reader.count(10)? {
+            self.quarantined_below.insert(reader.u16()?, reader.i64()?);
+        }
+        Ok(())
     }
 
     /// Reads the output of [`Progress::encode`].
@@ -268,8 +309,10 @@ impl Progress {
         if 9 <= version {
             progress.variant = reader.u64()?;
         }
-        if 10 <= version {
+        if version == 10 {
             progress.round = Some(Box::new(RoundPosition::decode(&mut reader)?));
+        } else if 11 <= version {
+            progress.decode_rounds(&mut reader)?;
         }
         reader.end().map(|()| progress)
     }
@@ -358,7 +401,14 @@ mod tests {
         let progress = Progress { variant: 5, ..progress };
         assert_eq!(Progress::decode(&ninth).as_ref(), Ok(&progress));
         assert_eq!(progress.encode(), ninth);
-        for bytes in [bytes, second, third, fifth, sixth, seventh, eighth, ninth] {
+        let added = [vec![1], vec![0; 174], vec![1], words(&[4, 6, 90]), half(1), vec![2, 0]];
+        let eleventh = [vec![11], ninth[1..].to_vec(), added.concat(), words(&[3])].concat();
+        let mut progress = Progress { quarantined_below: [(2, 3)].into(), ..progress };
+        let journal = RoundJournal { trimmed: 4, complete_after: 6, bytes: 90 };
+        progress.round_mut().journal = Some(journal);
+        assert_eq!(Progress::decode(&eleventh).as_ref(), Ok(&progress));
+        assert_eq!(progress.encode(), eleventh);
+        for bytes in [bytes, second, third, fifth, sixth, seventh, eighth, ninth, eleventh] {
             assert!((0..bytes.len()).all(|end| Progress::decode(&bytes[..end]).is_err()));
         }
     }

@@ -28,39 +28,6 @@ pub(super) async fn check(
              true)"
         )));
     }
-    if definition.options.sharding.is_some() && former.options.sharding.is_none() {
-        check_readers(context, name, loss).await?;
-    }
-    Ok(())
-}
-
-/// Checks the readers of a view that gains shards, and so stops passing on its changes.
-async fn check_readers(context: &Context, name: &str, loss: HistoryLoss) -> Result<(), SqlError> {
-    let (streams, views) = context.host.catalogs();
-    for entry in views.values() {
-        let reader = &entry.current.definition;
-        let below = Inputs::of(&reader.reads, &streams, &views).views;
-        if below.iter().all(|input| input.current.definition.name != name) {
-            continue;
-        }
-        if !reader.options.dataflow && reader.options.needs_rows() {
-            return Err(SqlError::invalid(format!(
-                "with shards below it, view \"{}\" could not serve its indexes, subscribers and \
-                 sinks; first replace it WITH (dataflow = true)",
-                reader.name
-            )));
-        }
-        if loss == HistoryLoss::Refused
-            && reader.options.layered
-            && input_with_history(context, reader).await?.is_some()
-        {
-            return Err(SqlError::invalid(format!(
-                "with shards below it, view \"{}\" would be built again without the events that \
-                 retention has deleted; first drop it, and create it as a plain view",
-                reader.name
-            )));
-        }
-    }
     Ok(())
 }
 

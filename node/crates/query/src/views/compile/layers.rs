@@ -168,8 +168,8 @@ impl Base {
         let Some(plan) = compiled.dataflow.clone() else {
             return self.over_inputs(read, layering, &task.one_deeper());
         };
-        if plan.shards().is_some() {
-            return Err(SqlError::unsupported(format!("view \"{name}\" has shards")));
+        if view.definition.options.has_filtered_shards() {
+            return Err(SqlError::unsupported(format!("the shards of \"{name}\" have no stages")));
         }
         replace_groups(read, &PlaceholderKind::Input(Upstream { view, plan }), name)
     }

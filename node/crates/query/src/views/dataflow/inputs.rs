@@ -44,7 +44,13 @@ impl Builder<'_> {
         }
         let layers = &mut self.layers;
         layers.depth = layers.depth.max(source.plan.layers.depth + 1);
-        layers.below.extend(source.plan.layers.below.iter().chain([&source]).cloned());
+        for below in source.plan.layers.all().chain([&source]).cloned() {
+            let list =
+                if below.plan.has_stages() { &mut layers.sharded } else { &mut layers.below };
+            list.push(below);
+        }
+        layers.sharded.sort_by_key(|below| below.view.id);
+        layers.sharded.dedup_by_key(|below| below.view.id);
         layers.below.sort_by_key(Upstream::lock_order);
         layers.below.dedup_by_key(|below| below.view.id);
         layers.inputs.push(Input {

@@ -1,6 +1,6 @@
-//! Random layers of views over folds, dataflows, streams and a table. Each copy advances, crashes
-//! and is trimmed by itself, and the lowest views are replaced. Every view must equal its query
-//! over the events, also when one statement reads it together with them.
+//! Random layers of views over folds, dataflows, shards, streams and a table. Each copy advances,
+//! crashes and is trimmed by itself, and the lowest views are replaced. Every view must equal its
+//! query over the events, also when one statement reads it together with them.
 
 use std::panic::AssertUnwindSafe;
 
@@ -13,7 +13,7 @@ use futures::FutureExt;
 use super::{Case, MUTANT_CASES, SOURCES, never_retract, seeds};
 use crate::world::World;
 
-const CASES: u64 = 24;
+const CASES: u64 = 32;
 const LOWEST: usize = 2;
 
 const FOLDS: &[&str] = &[
@@ -42,7 +42,9 @@ impl Layers<'_> {
 
     async fn define_lowest(&mut self, view: usize) {
         let query = self.case.rng.pick(&[SOURCES, FOLDS].concat()).to_owned();
-        self.case.run(format!("CREATE OR REPLACE MATERIALIZED VIEW v{view} AS {query}")).await;
+        let shards = self.case.rng.pick(&["", "", "WITH (shards = 1)", "WITH (shards = 3)"]);
+        let sql = format!("CREATE OR REPLACE MATERIALIZED VIEW v{view} {shards} AS {query}");
+        self.case.run(sql).await;
         self.queries[view] = query;
     }
 
@@ -73,8 +75,10 @@ impl Layers<'_> {
         let copies = dataflows.copies();
         let copy = copies.get(self.case.rng.below(copies.len() as u64 + 1) as usize);
         let crashing = copy.filter(|_| self.case.mutant.is_none() && self.case.rng.below(4) == 0);
+        // The other shards of a view would wait many seconds for one that fails.
+        let can_fail = crashing.is_some_and(|(view, _)| host.runs().borrow().of(*view).is_none());
         let crashing = crashing.map(|(view, _)| host.stores().get(*view, 0, false));
-        if let Some(store) = &crashing {
+        if let Some(store) = crashing.as_ref().filter(|_| can_fail) {
             store.contents().writes_left = Some(self.case.rng.below(6));
         }
 
@@ -102,8 +106,9 @@ impl Layers<'_> {
     }
 }
 
-/// Returns how many copies have read other views, continued a fold, and borrowed from the table.
-async fn check(seed: u64, mutant: Option<Mutant>) -> [usize; 3] {
+/// Returns how many copies have read other views, continued a fold, borrowed from the table, and
+/// kept the changes of a shard.
+async fn check(seed: u64, mutant: Option<Mutant>) -> [usize; 4] {
     let world = World::new();
     world.host.fold_as(FoldSettings { checkpoint_every: 3, ..FoldSettings::default() });
     let mut layers =
@@ -134,10 +139,11 @@ async fn check(seed: u64, mutant: Option<Mutant>) -> [usize; 3] {
     let audit = world.rows(&format!("AUDIT VIEW v{}", layers.queries.len() - 1)).await;
     assert!(audit.contains(",equal"), "{audit}{}", layers.case.log.join(";\n"));
 
-    let uses: [fn(&CopyStatus) -> bool; 3] = [
+    let uses: [fn(&CopyStatus) -> bool; 4] = [
         |copy| !copy.progress.links.inputs.is_empty(),
         |copy| copy.progress.links.seed != Default::default(),
         |copy| !copy.progress.links.borrowing.is_empty(),
+        |copy| copy.progress.round.iter().any(|at| at.journal.is_some_and(|it| it.bytes != 0)),
     ];
     let dataflows = world.host.dataflows().unwrap();
     uses.map(|is_used| dataflows.inspect_all(|copy| is_used(copy).then_some(())).len())
@@ -145,7 +151,7 @@ async fn check(seed: u64, mutant: Option<Mutant>) -> [usize; 3] {
 
 #[tokio::test]
 async fn layers_of_views_equal_their_queries() {
-    let mut totals = [0; 3];
+    let mut totals = [0; 4];
     for seed in seeds(CASES) {
         let counts = Box::pin(check(seed, None)).await;
         totals.iter_mut().zip(counts).for_each(|(total, count)| *total += count);

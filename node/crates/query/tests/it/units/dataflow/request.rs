@@ -114,6 +114,7 @@ pub(super) fn round_requests() -> Vec<(ShardRequest, Vec<u8>)> {
         (RoundRequest::Export(8), word(8)),
         (RoundRequest::Turn, Vec::new()),
         (RoundRequest::Describe, Vec::new()),
+        (RoundRequest::Changes(after, 12), [id(), word(12)].concat()),
     ];
     let each = (1..).zip(requests).map(|(kind, (request, rest))| {
         let parts = [vec![1, 20, kind], word(3), half(1), word(77), word(5), rest];
