@@ -1,5 +1,6 @@
 """Views that read the changes of a view with shards."""
 
+import re
 import signal
 from functools import partial
 
@@ -9,7 +10,7 @@ from federation.servers import Node, once_available, until, until_redundant
 from transactions.cluster import killed
 from transactions.sessions import repeating
 
-from .counters import await_shards, explained
+from .counters import await_shards, copies, explained
 from .test_moves import Transfers
 
 SHARDS = "WITH (shards = 3)"
@@ -82,10 +83,35 @@ LAYERS = """SELECT t.balance, m.balance, t.versions, m.versions, (SELECT sum(ver
     (SELECT sum(version) FROM accounts WHERE id < 20) FROM top t, mixed m"""
 
 
+def kept_changes(node):
+    return set(re.findall(r"changes for other views: (\d+) bytes", str(explained(node, "v"))))
+
+
 class Cluster(Transfers):
     def read_layers(self):
         [(top, mixed, *versions)] = self.sql(LAYERS)
         self.assertEqual((top, mixed, len(set(versions))), (0, 0, 1), versions)
+
+    def test_a_holder_that_was_declared_dead_scans_the_shards_again(self):
+        self.start(3, "shards = 3, replicas = 2", accounts=100)
+        total = "SELECT sum(versions)::BIGINT FROM v"
+        self.sql(f"CREATE MATERIALIZED VIEW total (versions) {STORED} AS {total}")
+        for node in self.nodes:
+            self.assertEqual(node.sql("TABLE total"), [(0,)])
+
+        # This node learns from another that the changes are gone.
+        def has_first_shard(node):
+            return any(copy.node == "this node" for copy in copies(node, "v") if copy.shard == 0)
+
+        until(lambda: len(copies(self.nodes[0], "v")) == 6)
+        [absent] = [node for node in self.nodes if not has_first_shard(node)]
+        other = next(node for node in self.nodes if node is not absent)
+        self.sql = other.sql
+        with absent.frozen():
+            until(lambda: once_available(self.transfer) or self.versions != 0)
+            until(lambda: kept_changes(other) == {"0"})
+        until_redundant(self.nodes)
+        self.assertEqual(absent.sql("TABLE total"), self.sql(total))
 
     def test_transfers_balance_above_shards_while_nodes_fail(self):
         self.start(4, "shards = 4, replicas = 2")

@@ -1,7 +1,8 @@
 //! Serves and trims the [journal](RoundJournal) of a shard, and reads those of all shards.
 //!
 //! The response to [`RoundRequest::Changes`] is the copy's progress, then an update for each page
-//! of changes, and last an update without frontiers.
+//! of changes, and last an update without frontiers. It ends after the progress if that shows that
+//! the changes are gone. All copies trim alike, so the reader then asks no other.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -62,10 +63,11 @@ impl Shard {
         let store = self.copy.store.snapshot();
         let stored = store.progress().map_err(SqlError::unavailable)?.unwrap_or_default();
         let progress = Progress::decode(&stored).map_err(SqlError::unavailable)?;
-        let position = progress.round.filter(|at| at.run == after.run && until <= at.round);
-        let position = position.ok_or_else(|| changed(&self.of.view))?;
-        if position.journal.is_none_or(|journal| after.number < journal.complete_after) {
-            return Err(SqlError::out_of_range("its copy no longer has those changes"));
+        if progress.round.as_ref().is_none_or(|at| at.run != after.run || at.round < until) {
+            return Err(changed(&self.of.view));
+        }
+        if !has_changes(&progress, after) {
+            return Ok(response(Some(stored.into())));
         }
         let pages = pages(Arc::clone(&self.plan), store, RoundJournal::range(after.number, until));
         let end = encode_update(&Update::Reached(Arc::default()));
@@ -102,6 +104,12 @@ impl Shard {
         state.status().has_leftovers |= journal.trimmed < erased_through;
         Ok(state)
     }
+}
+
+/// Returns true if the copy with this progress has all changes after a round.
+fn has_changes(progress: &Progress, after: RoundId) -> bool {
+    let journal = progress.round.as_ref().and_then(|position| position.journal);
+    journal.is_some_and(|journal| journal.complete_after <= after.number)
 }
 
 /// Sends the entries in a range of a journal.
@@ -178,11 +186,14 @@ impl Shards {
         let (_, mut response) = self.ask_first(shard, RoundRequest::Changes(after, until)).await?;
         let begin = async {
             let progress = Progress::decode(&first(&mut response).await?);
-            let quarantined = progress.map_err(SqlError::unavailable)?.quarantined;
+            let progress = progress.map_err(SqlError::unavailable)?;
+            if !has_changes(&progress, after) {
+                return Err(SqlError::out_of_range("a shard no longer has its earlier changes"));
+            }
             let mut rest = decoded(Arc::clone(&self.plan), response).fuse();
             let read: Vec<Changes> = rest.by_ref().take(2).try_collect().await?;
             let pages = stream::iter(read.into_iter().map(Ok)).chain(rest).boxed();
-            Ok(ShardChanges { quarantined, pages })
+            Ok(ShardChanges { quarantined: progress.quarantined, pages })
         };
         timeout(silence_max, begin).await.map_err(SqlError::unavailable)?
     }

@@ -114,12 +114,15 @@ fn copy_row(copy: &CopyReport) -> ExplainRow {
         Some(Report { progress: None, .. }) => "has no state yet".into(),
         Some(report @ Report { progress: Some(progress), counters }) => {
             let Traffic { rows, bytes, .. } = received(report);
+            let journal = progress.round.as_ref().and_then(|position| position.journal);
+            let kept = journal.map(|it| format!(" (changes for other views: {} bytes)", it.bytes));
             format!(
                 "has completed round {} (stored: {} bytes) (read: {} events) (received: {rows} \
-                 rows, {bytes} bytes)",
+                 rows, {bytes} bytes){}",
                 progress.round.as_ref().map_or(0, |position| position.round),
                 progress.usage.iter().map(|usage| usage.bytes).sum::<u64>(),
                 counters.events,
+                kept.unwrap_or_default(),
             )
         }
     };
