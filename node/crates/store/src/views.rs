@@ -148,17 +148,23 @@ impl ViewStates {
                 }
             }
         }
-        for group in checkpoint.deletes {
-            batch.delete(view_group::key(id, group));
-        }
-        // The memtable inserts a key fastest just after the previous one.
-        let mut puts = Vec::from_iter(checkpoint.puts);
-        puts.sort_by_key(|(group, _)| group);
+        // The memtable inserts a key fastest just after the previous one. The sort is stable, so a
+        // group that is both deleted and put stays.
+        let deletes = checkpoint.deletes.iter().map(|group| (group, None));
+        let puts = checkpoint.puts.iter().map(|(group, state)| (group, Some(state)));
+        let mut changes = Vec::from_iter(deletes.chain(puts));
+        changes.sort_by_key(|(group, _)| *group);
+        let mut key = view_group::key(id, &[]);
         let mut value = Vec::new();
-        for (group, state) in puts {
-            let key = view_group::key(id, group);
+        for (group, state) in changes {
+            key.truncate(keys::VIEW_KEY_BYTES);
+            key.extend_from_slice(group);
+            let Some(state) = state else {
+                batch.delete(&key);
+                continue;
+            };
             view_group::encode(&key, state, &mut value);
-            batch.put(key, &value);
+            batch.put(&key, &value);
         }
         for distinct in checkpoint.values {
             let key = view_value::key(id, distinct);

@@ -6,13 +6,16 @@
 //! A full cache takes nothing more, and is emptied once it has turned away several times what it
 //! holds. State that is never used twice thus costs little, and a new hot set still gets in.
 
+use std::collections::BTreeSet;
+
 use alluvium_views::dataflow::{Progress, Scan, StorageError, Stored, Visit, Writes};
 use parking_lot::Mutex;
 
 use super::filter::KeyFilter;
-use super::ranges::{Range, Ranges, memory, successor};
+use super::points::{Points, memory_of};
+use super::ranges::{Gap, Range, Ranges, memory, successor};
 
-/// A full cache is emptied after this many reads of the store for each of its ranges and entries.
+/// A full cache is emptied after this many reads of the store for each range and entry that it has.
 const REFUSALS_PER_ENTRY: usize = 8;
 
 /// The most that one scan adds to the cache.
@@ -25,14 +28,18 @@ const SCANNED_PER_LOOKUP: usize = 8;
 /// The entries that a new filter scans at once. This completes it in a store that is nearly empty.
 const SCANNED_FIRST: usize = 64;
 
+/// The length of the node and the part with which a key begins.
+const SPACE_BYTES: usize = 4;
+
 /// The memory of a cache without contents.
 const EMPTY_BYTES: usize = 256;
 
 /// The hot state of one copy.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
-    /// The memory of the ranges, and also that of the filter.
+    /// The memory of the points and ranges together, and also that of the filter.
     half_bytes: usize,
+    points: Points,
     ranges: Ranges,
     filter: Option<KeyFilter>,
     notes: Mutex<Notes>,
@@ -41,7 +48,8 @@ pub(crate) struct Cache {
 /// The outcome of the reads that went to the store.
 #[derive(Debug, Default)]
 struct Notes {
-    /// The ranges that were read since the last write, and their memory.
+    /// The keys and ranges that were read since the last write, and their memory.
+    points: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     ranges: Vec<Range>,
     bytes: usize,
     /// The reads for which there was no room, since the cache was last emptied.
@@ -64,7 +72,7 @@ impl Cache {
 
     pub(super) fn bytes(&self) -> usize {
         let filter_bytes = self.filter.as_ref().map_or(0, KeyFilter::bytes);
-        EMPTY_BYTES + self.ranges.bytes() + self.notes.lock().bytes + filter_bytes
+        EMPTY_BYTES + self.entry_bytes() + self.notes.lock().bytes + filter_bytes
     }
 
     /// Returns the state for a step to read. `progress` has the size of the store.
@@ -87,48 +95,69 @@ impl Cache {
 
     /// Applies the writes of a step, which the store has accepted.
     pub fn write(&mut self, writes: &Writes) {
-        // The ranges that the step has read are from before its writes.
+        // What the step has read is from before its writes.
         let notes = self.notes.get_mut();
         notes.bytes = 0;
+        for (key, value) in std::mem::take(&mut notes.points) {
+            self.points.add(key, value);
+        }
         for range in std::mem::take(&mut notes.ranges) {
             self.ranges.add(range);
         }
-        if REFUSALS_PER_ENTRY * self.ranges.count() < notes.refusals {
+        if REFUSALS_PER_ENTRY * (self.points.count() + self.ranges.count()) < notes.refusals {
             notes.refusals = 0;
-            self.ranges = Ranges::default();
+            self.empty();
         }
 
-        // A step that replaces entries is likely to be followed by one that replaces the new ones.
-        let keeps_new_keys = !writes.deletes.is_empty();
+        // An operator that replaces entries is likely to replace the new ones in a later step.
+        let mut replacing = BTreeSet::new();
+        let mut gap = Gap::default();
         for key in &writes.deletes {
-            self.ranges.delete(key);
+            replacing.insert(key.first_chunk::<SPACE_BYTES>());
+            self.points.forget(key);
+            if self.ranges.has(key, &mut gap) {
+                self.ranges.delete(key);
+            }
         }
         for (key, value) in &writes.puts {
             if let Some(filter) = &mut self.filter {
                 filter.add(key);
             }
-            if self.ranges.end_of(key).is_some() {
+            let is_point = self.points.update(key, value);
+            if self.ranges.has(key, &mut gap) {
                 self.ranges.put(key.clone(), value.clone());
-            } else if keeps_new_keys && Range::bytes_of_key(key, Some(value)) <= self.room() {
-                self.ranges.add(Range::of_key(key, Some(value)));
+            } else if !is_point
+                && replacing.contains(&key.first_chunk())
+                && memory_of(key, Some(value)) <= self.room()
+            {
+                self.points.add(key.clone(), Some(value.clone()));
             }
-            if self.half_bytes < self.ranges.bytes() {
-                self.ranges = Ranges::default();
+            if self.half_bytes < self.entry_bytes() {
+                self.empty();
             }
         }
     }
 
-    /// Returns the memory for further ranges. A quarter is left for writes into the present ones.
-    fn room(&self) -> usize {
-        (self.half_bytes / 4 * 3).saturating_sub(self.ranges.bytes())
+    fn empty(&mut self) {
+        self.points = Points::default();
+        self.ranges = Ranges::default();
     }
 
-    /// Keeps a range that takes `bytes` for the next write, if there is room.
-    fn note(&self, bytes: usize, range: impl FnOnce() -> Range) {
+    fn entry_bytes(&self) -> usize {
+        self.points.bytes() + self.ranges.bytes()
+    }
+
+    /// Returns the memory for further entries. A quarter is left for writes into the ranges.
+    fn room(&self) -> usize {
+        (self.half_bytes / 4 * 3).saturating_sub(self.entry_bytes())
+    }
+
+    /// Keeps a read that takes `bytes` for the next write, if there is room.
+    fn note(&self, bytes: usize, keep: impl FnOnce(&mut Notes)) {
         let mut notes = self.notes.lock();
         if notes.bytes + bytes <= self.room() {
             notes.bytes += bytes;
-            notes.ranges.push(range());
+            keep(&mut notes);
         } else {
             notes.refusals += 1;
         }
@@ -181,23 +210,26 @@ impl Cached<'_> {
             }
         };
         bytes += memory(rest, &end);
-        self.cache.note(bytes, || Range { start: rest.to_vec(), end, entries });
+        self.cache
+            .note(bytes, |notes| notes.ranges.push(Range { start: rest.to_vec(), end, entries }));
         Ok(())
     }
 }
 
 impl Stored for Cached<'_> {
     fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
-        // Answer what the filter and the ranges know.
-        let Cache { ranges, filter, notes, .. } = self.cache;
+        // Answer what the filter, the points and the ranges know.
+        let Cache { points, ranges, filter, notes, .. } = self.cache;
         let mut values = vec![None; keys.len()];
         let mut unknown = Vec::new();
+        let mut gap = Gap::default();
         for (index, key) in keys.iter().enumerate() {
             if filter.as_ref().is_some_and(|filter| filter.excludes(key)) {
                 continue;
             }
-            match ranges.end_of(key) {
-                Some(_) => values[index] = ranges.get(key).cloned(),
+            match points.get(key) {
+                Some(value) => values[index].clone_from(value),
+                None if ranges.has(key, &mut gap) => values[index] = ranges.get(key).cloned(),
                 None => unknown.push(index),
             }
         }
@@ -209,8 +241,9 @@ impl Stored for Cached<'_> {
         let found = self.store.get(&Vec::from_iter(unknown.iter().map(|index| keys[*index])))?;
         notes.lock().absences += found.iter().filter(|value| value.is_none()).count();
         for (index, value) in unknown.into_iter().zip(found) {
-            let bytes = Range::bytes_of_key(keys[index], value.as_deref());
-            self.cache.note(bytes, || Range::of_key(keys[index], value.as_deref()));
+            let bytes = memory_of(keys[index], value.as_deref());
+            self.cache
+                .note(bytes, |notes| notes.points.push((keys[index].to_vec(), value.clone())));
             values[index] = value;
         }
         Ok(values)

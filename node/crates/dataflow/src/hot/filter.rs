@@ -3,9 +3,9 @@
 //! It has every key that was written since it was created, and every stored key before the position
 //! of its scan. Removed keys stay in it, until it is full and is replaced.
 
-use std::hash::{DefaultHasher, Hasher};
 use std::ops::ControlFlow;
 
+use ahash::RandomState;
 use alluvium_views::dataflow::{StorageError, Stored};
 
 /// Each key sets this many bits of one word.
@@ -26,6 +26,7 @@ const BYTES_PER_ENTRY: usize = 128;
 #[derive(Debug)]
 pub(super) struct KeyFilter {
     words: Vec<u64>,
+    hasher: RandomState,
     key_count: usize,
     /// The first key that the scan has not reached, or `None` once it has ended.
     unscanned: Option<Vec<u8>>,
@@ -39,7 +40,12 @@ impl KeyFilter {
         if word_count * KEYS_PER_WORD <= key_count + key_count / 2 {
             return None;
         }
-        Some(KeyFilter { words: vec![0; word_count], key_count: 0, unscanned: Some(Vec::new()) })
+        Some(KeyFilter {
+            words: vec![0; word_count],
+            hasher: RandomState::new(),
+            key_count: 0,
+            unscanned: Some(Vec::new()),
+        })
     }
 
     pub fn bytes(&self) -> usize {
@@ -87,9 +93,7 @@ impl KeyFilter {
 
     /// Returns the index of a key's word, and its bits there.
     fn place(&self, key: &[u8]) -> (usize, u64) {
-        let mut hasher = DefaultHasher::new();
-        hasher.write(key);
-        let hash = hasher.finish();
+        let hash = self.hasher.hash_one(key);
 
         // The low end of the hash chooses the bits, and the high end the word.
         let mut bits = 0_u64;

@@ -1,8 +1,8 @@
 //! Keeps the hot state of copies in memory between their steps.
 //!
-//! A step reads through a `cache`. That has the `ranges` of keys that earlier steps have used, and
-//! a `filter` that knows most keys which are not stored. A new row, such as one of an append-only
-//! input of a join, is therefore written without a read.
+//! A step reads through a `cache`. That has the `points` that earlier steps have looked up, the
+//! `ranges` that they have scanned, and a `filter` that knows most keys which are not stored. A new
+//! row, such as one of an append-only input of a join, is therefore written without a read.
 //!
 //! Every step is still written to the store, so reads, forks, transfers and crashes never meet a
 //! cache. The copies share one budget, and the one that has not stepped for longest loses its cache
@@ -10,6 +10,7 @@
 
 mod cache;
 mod filter;
+mod points;
 mod ranges;
 
 use std::collections::BTreeMap;

@@ -33,17 +33,13 @@ pub(super) struct Ranges {
     bytes: usize,
 }
 
-impl Range {
-    /// Returns the range of one key.
-    pub fn of_key(key: &[u8], value: Option<&[u8]>) -> Range {
-        let entries = Vec::from_iter(value.map(|value| (key.to_vec(), value.to_vec())));
-        Range { start: key.to_vec(), end: successor(key), entries }
-    }
-
-    /// Returns the memory of [`Range::of_key`].
-    pub fn bytes_of_key(key: &[u8], value: Option<&[u8]>) -> usize {
-        memory(key, key) + 1 + value.map_or(0, |value| memory(key, value))
-    }
+/// Keys that lie in no range. It spares ascending keys a search for each.
+#[derive(Default)]
+pub(super) struct Gap<'a> {
+    /// `None` until a key has been found in no range.
+    start: Option<&'a [u8]>,
+    /// The start of the next range, if there is one.
+    end: Option<Vec<u8>>,
 }
 
 impl Ranges {
@@ -60,6 +56,21 @@ impl Ranges {
     pub fn end_of(&self, key: &[u8]) -> Option<&[u8]> {
         let (_, end) = self.last_from(key)?;
         (key < end).then_some(end)
+    }
+
+    /// Returns true if a key lies in a range. `gap` is valid until a range is added.
+    pub fn has<'a>(&self, key: &'a [u8], gap: &mut Gap<'a>) -> bool {
+        if gap.start.is_some_and(|start| start <= key)
+            && gap.end.as_deref().is_none_or(|end| key < end)
+        {
+            return false;
+        }
+        if self.end_of(key).is_some() {
+            return true;
+        }
+        let mut later = self.ends.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded));
+        *gap = Gap { start: Some(key), end: later.next().map(|(start, _)| start.clone()) };
+        false
     }
 
     /// Returns the value of a key that lies in a range.
@@ -93,9 +104,11 @@ impl Ranges {
 
     /// Sets the value of a key that lies in a range.
     pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        self.delete(&key);
-        self.bytes += memory(&key, &value);
-        self.entries.insert(key, value);
+        let key_bytes = memory(&key, &[]);
+        self.bytes += key_bytes + value.len();
+        if let Some(former) = self.entries.insert(key, value) {
+            self.bytes -= key_bytes + former.len();
+        }
     }
 
     pub fn delete(&mut self, key: &[u8]) {

@@ -175,8 +175,17 @@ impl<'a> Space<'a> {
 
     /// Returns the value of each key.
     pub fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
-        let whole: Vec<Vec<u8>> = keys.iter().map(|key| [&self.prefix[..], key].concat()).collect();
-        let mut values = self.stored.get(&whole.iter().map(Vec::as_slice).collect::<Vec<_>>())?;
+        // The whole keys share one buffer.
+        let length = |key: &&[u8]| self.prefix.len() + key.len();
+        let mut buffer = Vec::with_capacity(keys.iter().map(length).sum());
+        for key in keys {
+            buffer.extend_from_slice(&self.prefix);
+            buffer.extend_from_slice(key);
+        }
+        let mut rest = buffer.as_slice();
+        let whole = keys.iter().filter_map(|key| rest.split_off(..length(key)));
+        let mut values = self.stored.get(&Vec::from_iter(whole))?;
+
         // A pending write hides the stored value.
         for (key, value) in keys.iter().zip(&mut values) {
             if let Some(pending) = self.pending.get(*key) {
