@@ -21,8 +21,8 @@
 //!    several copies at one frontier, if need be through a [`fork`]. [`feed`] passes changes to
 //!    subscribers, whom [`routing`] finds by key.
 //! 4. For the copies of other nodes, [`remote`] (with `remote_entries`) sends a
-//!    [`snapshot_request`], and `offers` serves it. [`shards`] finds their nodes. [`relay`] merges
-//!    the changes of shards, which it stops by a [`request`] that `leases` serves.
+//!    [`snapshot_request`], and `offers` serves it. [`shards`] finds their nodes, and `serving`
+//!    takes each [`request`].
 //! 5. A view over a stream with a retention has a `history`, and its copies `transfer` their
 //!    state. They follow a `DELETE` by an `erasure`, and a replacement can be their [`heir`].
 //! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
@@ -35,7 +35,7 @@
 //! 8. `slices` reads a table whose rows are divided among nodes, and `growth` lets a copy follow a
 //!    stream that gains partitions.
 //! 9. The shards of a view exchange rows in [`staged`], by a [`round_request`] that waits on a
-//!    `round_status`. Only those from before cluster version 11 use `leases` and [`relay`].
+//!    `round_status`. Only those from before cluster version 11 use [`version_10`].
 //!
 //! # Invariants
 //!
@@ -66,7 +66,6 @@ mod hot;
 mod input_reads;
 mod inputs;
 pub mod layers;
-mod leases;
 mod lender;
 mod load_ends;
 mod loads;
@@ -79,7 +78,6 @@ pub mod ranges;
 pub mod rates;
 pub mod reading;
 pub mod recovery;
-pub mod relay;
 pub mod remote;
 mod remote_entries;
 mod removal;
@@ -89,6 +87,7 @@ mod round_status;
 pub mod routing;
 pub mod rows;
 mod seeding;
+mod serving;
 mod sharded_inputs;
 pub mod shards;
 pub mod slices;
@@ -101,5 +100,6 @@ mod store;
 pub mod temporal;
 mod transfer;
 mod trimming;
+pub mod version_10;
 
 pub use self::state::random_token;

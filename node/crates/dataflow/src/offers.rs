@@ -16,13 +16,13 @@ use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 
 use crate::copies::{Dataflows, StateStore, blocking};
 use crate::host::DataflowHost;
-use crate::leases::{encoded, expired};
 use crate::maintainer::Maintainer;
 use crate::pins::{FragmentOutput, Freshness};
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
 use crate::request::Frontiers;
 use crate::rows::begin_ranges;
+use crate::serving::{encoded, expired};
 use crate::snapshot::{Offer, Snapshot};
 use crate::snapshot_request::{Grant, Need, Page, SnapshotRequest, Wanted};
 use crate::state::random_token;

@@ -11,9 +11,9 @@ use crate::plan::DataflowPlan;
 use crate::remote::RemoteRows;
 use crate::remote_entries::RemoteEntries;
 use crate::rows::{Batches, begin_ranges};
-use crate::shards::Leases;
 use crate::snapshot::Snapshot;
 use crate::snapshot_request::Omitted;
+use crate::version_10::holding::Leases;
 
 /// The most ranges in a request to another node. A read of more gets all rows.
 pub const SENT_RANGES_MAX: usize = 10_000;

@@ -12,10 +12,11 @@ use alluvium_dataflow::ranges::Pins;
 use alluvium_dataflow::reading::Reading;
 use alluvium_dataflow::remote::RemoteRows;
 use alluvium_dataflow::request::{Frontiers, merge};
-use alluvium_dataflow::shards::{Leases, Shards};
+use alluvium_dataflow::shards::Shards;
 use alluvium_dataflow::snapshot::{Bookmark, Snapshot};
 use alluvium_dataflow::snapshot_request::Need;
 use alluvium_dataflow::staged::Rounds;
+use alluvium_dataflow::version_10::holding::Leases;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
 

@@ -22,12 +22,13 @@ use futures::future::select_all;
 use futures::{StreamExt, stream};
 use tokio::sync::{mpsc, oneshot};
 
-use super::request::{Frontiers, includes, merge};
-use super::shards::{ShardUpdates, Shards};
+use super::holding::ShardUpdates;
 use crate::copies::{Dataflows, blocking};
 use crate::feed::{Feed, Joining, Update, Updates};
+use crate::request::{Frontiers, includes, merge};
 use crate::routing::Key;
 use crate::rows::Batches;
+use crate::shards::Shards;
 
 /// The time that the shards get to stop at one frontier by themselves.
 const PATIENCE: Duration = Duration::from_millis(5);
