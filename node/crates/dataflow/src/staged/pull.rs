@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(25);
 const ABSENCES_MAX: usize = 400;
 
 /// The size of the received blocks that are stored with one write.
-const WRITE_BYTES: usize = 4 << 20;
+const WRITE_BYTES: usize = 1 << 20;
 
 /// A shard whose blocks have not all arrived.
 #[derive(Clone, Copy, Default)]

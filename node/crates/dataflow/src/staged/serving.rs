@@ -29,7 +29,7 @@ use crate::transfer::chunks_of;
 const PATIENCE: Duration = Duration::from_millis(400);
 
 /// The size of a delivery, unless it has one larger block.
-const DELIVERY_BYTES: usize = 512 << 10;
+const DELIVERY_BYTES: usize = 256 << 10;
 
 impl Maintainer<'_> {
     pub(crate) async fn serve_round(
