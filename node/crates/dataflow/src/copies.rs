@@ -17,10 +17,10 @@ use arrow::array::{ArrayRef, RecordBatch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, Semaphore, mpsc, watch};
 
+use super::aim::Aim;
 use super::feed::{BACKLOG_BYTES_MAX, Backlog, Feed, Joining};
 use super::fork::Fork;
 use super::hot::{Caches, Ticket};
-use super::input_reads::Aim;
 use super::permits::{SHARED_PERMITS_MIN, StepPermits};
 use super::plan::DataflowPlan;
 use super::ranges::Pins;

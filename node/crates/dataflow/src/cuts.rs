@@ -22,8 +22,8 @@ use crate::plan::{DataflowPlan, Upstream};
 use crate::ranges::Pins;
 use crate::removal::InUse;
 use crate::request::{Frontiers, includes, merge};
+use crate::rounds::Rounds;
 use crate::snapshot::{Bookmark, Snapshot};
-use crate::staged::Rounds;
 
 /// The attempts of a read to find a cut.
 pub const ATTEMPTS_MAX: usize = 8;

@@ -9,29 +9,9 @@ use alluvium_views::dataflow::{Changes, InputPosition, Journal, Output, Place, c
 use arrow::array::RecordBatch;
 use futures::stream::{BoxStream, Fuse};
 use futures::{StreamExt, TryStreamExt};
-use tokio::sync::Mutex;
 
 use crate::plan::{DataflowPlan, Input};
-use crate::sharded_inputs::ShardedSource;
 use crate::store::StateStore;
-
-/// How far one node must read.
-#[derive(Clone, Debug)]
-pub(crate) struct Aim {
-    pub target: Target,
-    /// It outlives a statement that is cancelled, but not the process.
-    pub backfill: Option<Arc<Mutex<Backfill>>>,
-    /// True if the journal that the node has followed was interrupted, as by an erasure.
-    pub is_after_gap: bool,
-}
-
-/// What a node reads.
-#[derive(Clone, Debug)]
-pub(crate) enum Target {
-    /// A copy on this node.
-    Whole(Source),
-    Shards(ShardedSource),
-}
 
 /// The copy of an input, as it was while it was locked.
 #[derive(Clone, Debug)]
@@ -74,16 +54,6 @@ pub(crate) enum Next {
     End,
     /// The input no longer has what the node needs.
     Lost,
-}
-
-impl Target {
-    /// Returns the generation of the input, and the place up to which the node must read it.
-    pub fn end(&self) -> (ViewId, Place) {
-        match self {
-            Target::Whole(source) => (source.view, source.journal.end),
-            Target::Shards(source) => (source.round.id.view, source.round.place()),
-        }
-    }
 }
 
 impl Source {

@@ -26,16 +26,17 @@ use alluvium_views::dataflow::{InputPosition, Journal, Progress, Supplied, Write
 use tokio::sync::Mutex;
 
 use crate::advance::{Stepper, Work, WriteGuard};
+use crate::aim::{Aim, Target};
 use crate::copies::{State, blocking};
 use crate::feed::Feed;
-use crate::input_reads::{Aim, Backfill, Next, Scan, Source, Target};
+use crate::input_reads::{Backfill, Next, Scan, Source};
 use crate::layers::Locked;
 use crate::maintainer::changed;
 use crate::plan::{Input, Upstream};
+use crate::rounds::Rounds;
 use crate::rows::{begin_all, begin_mirror};
 use crate::sharded_inputs::ShardedSource;
 use crate::shards::Shards;
-use crate::staged::Rounds;
 use crate::state::random_token;
 use crate::step_size::StepSize;
 
@@ -61,7 +62,7 @@ impl Stepper<'_> {
         for Upstream { view, plan } in inputs.iter().map(|input| &input.source) {
             targets.push(if plan.has_stages() {
                 let of = Shards::new(self.host.shared(), Arc::clone(view), Arc::clone(plan));
-                Target::Shards(ShardedSource::new(of, rounds)?)
+                Target::Shards(of.source_at(rounds)?)
             } else {
                 Target::Whole(with_journal(advanced, view.id).await?)
             });

@@ -25,8 +25,8 @@ use crate::maintainer::{Maintainer, changed, frontiers};
 use crate::plan::{DataflowPlan, Input, Upstream};
 use crate::ranges::Pins;
 use crate::request::merge;
+use crate::rounds::Rounds;
 use crate::snapshot_request::Omitted;
-use crate::staged::Rounds;
 
 /// The interval at which a wait for locks checks that their order still holds.
 const ORDER_CHECK_INTERVAL: Duration = Duration::from_secs(1);

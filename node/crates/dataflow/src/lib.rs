@@ -28,14 +28,15 @@
 //! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
 //!    silent partitions, and `draining` sorts an append-only result once that is needed.
 //! 7. Copies share their state. [`layers`] advances a view with the views below it, and `inputs`
-//!    (with `input_reads` and `sharded_inputs`) passes their changes up.
+//!    (with `aim`, `input_reads` and `sharded_inputs`) passes their changes up.
 //!    `seeding` starts a copy from a fold, `borrowing` (with `lender`) spares a view the rows of
 //!    its tables, and `trimming` deletes what all readers have had. [`recovery`] gives a view the
 //!    rows that its table has lost.
 //! 8. `slices` reads a table whose rows are divided among nodes, and `growth` lets a copy follow a
 //!    stream that gains partitions.
 //! 9. The shards of a view exchange rows in [`staged`], by a [`round_request`] that waits on a
-//!    `round_status`. Only those from before cluster version 11 use [`version_10`].
+//!    `round_status`. Only those from before cluster version 11 use [`version_10`]. Their
+//!    readers choose [`rounds`].
 //!
 //! # Invariants
 //!
@@ -48,6 +49,7 @@
 
 mod added_columns;
 pub mod advance;
+mod aim;
 mod borrowing;
 pub mod bound;
 mod closing;
@@ -84,6 +86,7 @@ mod removal;
 pub mod request;
 pub mod round_request;
 mod round_status;
+pub mod rounds;
 pub mod routing;
 pub mod rows;
 mod seeding;

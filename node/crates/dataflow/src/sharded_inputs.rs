@@ -11,25 +11,56 @@ use alluvium_core::meta::rounds::RoundId;
 use alluvium_formats::rows::own_bytes;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::{Changes, InputPosition, Progress, conform};
-use futures::stream::{self, BoxStream};
+use arrow::array::RecordBatch;
+use async_trait::async_trait;
+use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Mutex;
-use tokio::time::timeout;
 
 use crate::input_reads::{Backfill, Next, Scan};
-use crate::maintainer::changed;
 use crate::plan::Input;
-use crate::rows::Batches;
-use crate::shards::Shards;
-use crate::staged::{ChosenRound, Rounds, SILENCE_MAX, ShardChanges};
+use crate::rounds::ChosenRound;
 
 /// The size of the changes from which a step takes no further page.
 const STEP_BYTES: usize = 4 << 20;
 
+/// Pages of changes.
+pub(crate) type Pages = BoxStream<'static, Result<Changes, SqlError>>;
+
+/// The changes of one shard in some rounds.
+pub(crate) struct ShardChanges {
+    /// The number of rows that the shard has quarantined.
+    pub quarantined: i64,
+    pub pages: Pages,
+}
+
+/// The rows of all shards after one round.
+pub(crate) struct ShardRows {
+    /// The number of rows that they have quarantined.
+    pub quarantined: i64,
+    /// The stream fails if it has missed a row.
+    pub batches: BoxStream<'static, Result<RecordBatch, SqlError>>,
+}
+
+/// Reads the shards of one view.
+#[async_trait]
+pub(crate) trait ShardReads: Send + Sync {
+    /// Begins to read the rows after a round.
+    async fn rows(&self, round: ChosenRound) -> Result<ShardRows, SqlError>;
+
+    /// Returns the changes of each shard that lead from the rows after one round to those after
+    /// another. An item is out of range if a journal no longer has them.
+    fn changes(
+        &self,
+        after: RoundId,
+        until: u64,
+    ) -> BoxStream<'static, Result<ShardChanges, SqlError>>;
+}
+
 /// A view with stages, and the round to which a node must read it.
 #[derive(Clone)]
 pub(crate) struct ShardedSource {
-    of: Shards,
+    of: Arc<dyn ShardReads>,
     pub round: ChosenRound,
     /// It outlives a statement that is cancelled, but not the process.
     catch_up: Arc<Mutex<Option<CatchUp>>>,
@@ -52,14 +83,8 @@ struct CatchUp {
 }
 
 impl ShardedSource {
-    /// Returns the input at its round. Fails if an erasure has followed that meanwhile.
-    pub fn new(of: Shards, rounds: &Rounds) -> Result<ShardedSource, SqlError> {
-        let round = rounds.of(&of.view)?;
-        let run = of.host.runs().borrow().of(of.view.id).cloned();
-        if run.is_none_or(|run| run.readers.token != round.token) {
-            return Err(changed(&of.view));
-        }
-        Ok(ShardedSource { of, round, catch_up: Arc::default() })
+    pub fn new(of: Arc<dyn ShardReads>, round: ChosenRound) -> ShardedSource {
+        ShardedSource { of, round, catch_up: Arc::default() }
     }
 
     /// Returns true if the journals may have all changes after a position.
@@ -78,13 +103,10 @@ impl ShardedSource {
         input: &Input,
         former: Option<Scan>,
     ) -> Result<Backfill, SqlError> {
-        let rows = self.of.read_chosen(self.round).await?.ok_or_else(|| changed(&self.of.view))?;
-        let (_, shards) = rows.begin(0, &[self.of.plan.graph.output.all()]).await?;
-        let Progress { rows: count, quarantined, .. } = rows.progress();
-
+        let ShardRows { quarantined, batches } = self.of.rows(self.round).await?;
         let columns = input.columns.clone();
         let schema = Arc::clone(input.rows.schema());
-        let projected = counted(stream::iter(shards).flatten().boxed(), count).map(move |rows| {
+        let projected = batches.map(move |rows| {
             let rows = rows?.project(&columns)?;
             Ok(conform(&schema, rows.columns().to_vec(), rows.num_rows())?)
         });
@@ -213,19 +235,4 @@ impl CatchUp {
 fn slice(changes: &Changes, first: usize, count: usize) -> Changes {
     let weights = changes.weights[first..first + count].to_vec();
     Changes { rows: changes.rows.slice(first, count), weights }
-}
-
-/// Makes a scan fail if it falls silent, or ends before it has had `count` rows.
-fn counted(batches: Batches, count: i64) -> Batches {
-    let counted = stream::try_unfold((batches, count), |(mut batches, left)| async move {
-        let next =
-            timeout(SILENCE_MAX, batches.try_next()).await.map_err(SqlError::unavailable)??;
-        let Some(rows) = next else {
-            let early = || SqlError::unavailable("the scan of a shard has ended early; try again");
-            return if left == 0 { Ok(None) } else { Err(early()) };
-        };
-        let left = left - rows.num_rows() as i64;
-        Ok(Some((rows, (batches, left))))
-    });
-    counted.boxed()
 }

@@ -58,8 +58,8 @@ impl Dataflows {
         })
     }
 
-    /// Returns the first entry of a view's journal that some copy needs, if any reads it. For a view
-    /// with stages, that is the round after which the copy needs the changes.
+    /// Returns the first entry of a view's journal that some copy needs, if any reads it. For a
+    /// view with stages, that is the round after which the copy needs the changes.
     #[must_use]
     pub fn first_needed(&self, view: ViewId) -> Option<u64> {
         let each = self.inspect_all(|status| {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use alluvium_core::meta::rounds::{RoundId, Run};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Changes, EntryPage, KeyRange, Progress, RoundJournal, Stored};
+use async_trait::async_trait;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::{sleep, timeout};
@@ -27,6 +28,9 @@ use crate::pins::FragmentOutput;
 use crate::plan::DataflowPlan;
 use crate::request::{decode_update, encode_update};
 use crate::round_request::RoundRequest;
+use crate::rounds::{ChosenRound, Rounds};
+use crate::rows::Batches;
+use crate::sharded_inputs::{Pages, ShardChanges, ShardReads, ShardRows, ShardedSource};
 use crate::shards::{Shards, first};
 use crate::trimming::has_room;
 
@@ -40,17 +44,7 @@ const OPEN_SHARDS_MAX: usize = 16;
 const FIRST_SILENCE_MAX: Duration = Duration::from_millis(1_500);
 
 /// The longest wait for a later page, which no other copy can supply.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(10);
-
-/// Pages of changes.
-type Pages = BoxStream<'static, Result<Changes, SqlError>>;
-
-/// The changes of one shard in some rounds.
-pub(crate) struct ShardChanges {
-    /// The number of rows that the shard has quarantined.
-    pub quarantined: i64,
-    pub pages: Pages,
-}
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 impl Shard {
     /// Sends the changes that lead from the rows after one round to those after another.
@@ -135,10 +129,17 @@ fn pages(plan: Arc<DataflowPlan>, store: Arc<dyn StateStore>, range: KeyRange) -
     pages.boxed()
 }
 
-impl Shards {
-    /// Returns the changes of each shard that lead from the rows after one round to those after
-    /// another. An item is out of range if a journal no longer has them.
-    pub(crate) fn changes(
+#[async_trait]
+impl ShardReads for Shards {
+    async fn rows(&self, round: ChosenRound) -> Result<ShardRows, SqlError> {
+        let rows = self.read_chosen(round).await?.ok_or_else(|| changed(&self.view))?;
+        let (_, shards) = rows.begin(0, &[self.plan.graph.output.all()]).await?;
+        let Progress { rows: count, quarantined, .. } = rows.progress();
+        let batches = counted(stream::iter(shards).flatten().boxed(), count);
+        Ok(ShardRows { quarantined, batches })
+    }
+
+    fn changes(
         &self,
         after: RoundId,
         until: u64,
@@ -149,6 +150,16 @@ impl Shards {
             async move { Box::pin(of.changes_of(shard, after, until)).await }
         });
         each.buffered(OPEN_SHARDS_MAX).boxed()
+    }
+}
+
+impl Shards {
+    /// Returns the view as the input of another. Fails if an erasure has followed its round.
+    pub(crate) fn source_at(self, rounds: &Rounds) -> Result<ShardedSource, SqlError> {
+        let token = self.known_run().map(|run| run.readers.token);
+        let round = rounds.of(self.view.id).filter(|round| Some(round.token) == token);
+        let round = round.ok_or_else(|| changed(&self.view))?;
+        Ok(ShardedSource::new(Arc::new(self), round))
     }
 
     async fn changes_of(
@@ -213,4 +224,19 @@ fn decoded(plan: Arc<DataflowPlan>, response: FragmentOutput) -> Pages {
         }
     });
     pages.boxed()
+}
+
+/// Makes a scan fail if it falls silent, or ends before it has had `count` rows.
+fn counted(batches: Batches, count: i64) -> Batches {
+    let counted = stream::try_unfold((batches, count), |(mut batches, left)| async move {
+        let next =
+            timeout(SILENCE_MAX, batches.try_next()).await.map_err(SqlError::unavailable)??;
+        let Some(rows) = next else {
+            let early = || SqlError::unavailable("the scan of a shard has ended early; try again");
+            return if left == 0 { Ok(None) } else { Err(early()) };
+        };
+        let left = left - rows.num_rows() as i64;
+        Ok(Some((rows, (batches, left))))
+    });
+    counted.boxed()
 }

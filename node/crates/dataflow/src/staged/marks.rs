@@ -3,22 +3,20 @@
 //! The caller chooses a cut that includes the newest round of each. It is overtaken if another
 //! round gets in between, and then keeps the turns to propose while it chooses its next cut.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use alluvium_core::ids::ViewId;
-use alluvium_core::meta::rounds::{Round, RoundChange, RoundId, RoundKind, Run};
+use alluvium_core::meta::rounds::{Round, RoundChange, RoundKind, Run};
 use alluvium_core::time::Time;
 use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::Place;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 
-use crate::maintainer::{changed, frontiers};
+use crate::maintainer::frontiers;
 use crate::pins::FragmentOutput;
 use crate::ranges::Pins;
 use crate::request::{Frontiers, includes};
+use crate::rounds::{ChosenRound, Rounds};
 use crate::shards::Shards;
 
 /// The rounds from which on a cut can be chosen.
@@ -29,18 +27,6 @@ struct RoundMark {
     /// The cut of the newest round.
     floor: Frontiers,
     turn: Mutex<Option<FragmentOutput>>,
-}
-
-/// The round of each view at one cut.
-#[derive(Debug, Default)]
-pub struct Rounds(pub(crate) BTreeMap<ViewId, ChosenRound>);
-
-/// A round that can be read.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ChosenRound {
-    pub id: RoundId,
-    /// The token of the run's readers, at a time when no erasure had followed the round.
-    pub token: u64,
 }
 
 impl RoundMarks {
@@ -100,19 +86,6 @@ impl RoundMark {
         }
         drop(turn);
         Ok(number_at(&run, cut).map(|number| of.chosen(&run, number)))
-    }
-}
-
-impl Rounds {
-    pub(crate) fn of(&self, view: &View) -> Result<ChosenRound, SqlError> {
-        self.0.get(&view.id).copied().ok_or_else(|| changed(view))
-    }
-}
-
-impl ChosenRound {
-    /// Returns the place of a reader that has had the round.
-    pub fn place(self) -> Place {
-        Place { number: self.id.number, token: self.token }
     }
 }
 

@@ -24,8 +24,6 @@ mod round;
 mod serving;
 mod whole;
 
-pub(crate) use self::journal::{SILENCE_MAX, ShardChanges};
-pub(crate) use self::marks::ChosenRound;
-pub use self::marks::{RoundMarks, Rounds};
+pub use self::marks::RoundMarks;
 pub use self::opening::restored_run;
 pub use self::reads::CopyReport;

@@ -7,13 +7,14 @@ use alluvium_core::view::View;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
 
-use super::marks::{RoundMarks, Rounds};
+use super::marks::RoundMarks;
 use crate::cuts::{ATTEMPTS_MAX, overtaken};
 use crate::maintainer::{Maintainer, frontiers};
 use crate::pins::Freshness;
 use crate::plan::{DataflowPlan, Upstream};
 use crate::ranges::Pins;
 use crate::request::{Frontiers, merge};
+use crate::rounds::Rounds;
 use crate::shards::Shards;
 use crate::state::random_token;
 

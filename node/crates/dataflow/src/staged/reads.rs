@@ -11,12 +11,12 @@ use futures::stream::{self, FuturesUnordered};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::{sleep, timeout};
 
-use super::marks::{ChosenRound, Rounds};
 use crate::maintainer::changed;
 use crate::pins::FragmentOutput;
 use crate::remote::{HEDGE_DELAY, Part, RemoteRows};
 use crate::request::Frontiers;
 use crate::round_request::{Report, RoundRequest};
+use crate::rounds::{ChosenRound, Rounds};
 use crate::shards::{Shards, first};
 
 /// The time for which a read is tried again after its first failure. It outlasts the detection of a
@@ -108,10 +108,10 @@ impl Shards {
 
     /// Returns the snapshots after the view's round among `rounds`, or `None` if they are gone.
     pub async fn read_at(&self, rounds: &Rounds) -> Result<Option<RemoteRows>, SqlError> {
-        self.read_chosen(rounds.of(&self.view)?).await
+        self.read_chosen(rounds.of(self.view.id).ok_or_else(|| changed(&self.view))?).await
     }
 
-    pub(crate) async fn read_chosen(
+    pub(super) async fn read_chosen(
         &self,
         round: ChosenRound,
     ) -> Result<Option<RemoteRows>, SqlError> {

@@ -32,7 +32,8 @@ use crate::step_size::StepSize;
 const INBOX_SHARE: usize = 8;
 
 /// The most encoded rows that a step takes from the inbox, and the most events that it sends on. A
-/// step needs about fifty times their size, on each node and however small its share of the view is.
+/// step needs about fifty times their size, on each node and however small its share of the view
+/// is.
 const INBOX_BYTES_MAX: usize = 256 << 10;
 const SENT_EVENTS_MAX: u64 = 8_192;
 
