@@ -52,8 +52,8 @@ class Mirrors(Case):
         self.assertEqual(follower.changes, [("upsert", "cy", "c", 40)])
 
         with self.assertRaisesRegex(psycopg.Error, "this replacement.*would lose the events"):
-            self.create("joined", "SELECT 1 AS id, 'a' AS customer, 'b' AS shelf, 1 AS item")
-        self.create("joined", JOIN.format(", item"), "WITH (shards = 2)")
+            self.create("joined", "SELECT 1::INT id, 'a' customer, 'b' shelf, 1::INT item")
+        self.create("joined", fold, "WITH (shards = 2)")
         self.sql("ALTER MATERIALIZED VIEW joined RENAME TO sales")
         self.sql("ALTER STREAM refunds RENAME cents TO amount")
         self.restore()

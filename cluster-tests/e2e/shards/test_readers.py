@@ -128,14 +128,16 @@ class Cluster(Transfers):
 
         follower = Follower(self.nodes[:1], "halves")
         follower.invariant = lambda rows: sum(row[1] for row in rows) == 0
-        with follower, self.under_load(), repeating(self.read_layers):
-            until_redundant(self.nodes)
-            with killed(self.nodes[1]):
+        with follower, repeating(self.read_layers):
+            with self.under_load():
+                until_redundant(self.nodes)
+                with killed(self.nodes[1]):
+                    self.await_transfers()
+                new = self.enterContext(Node("--name=new", seed=self.nodes[0]))
+                until_redundant([*self.nodes, new])
+            until(lambda: len(copies(new, "v")) == 8)
+            with repeating(self.transfer) as self.has_failed, self.nodes[2].frozen():
                 self.await_transfers()
-            until_redundant(self.nodes)
-            with self.nodes[2].frozen():
-                self.await_transfers()
-            new = self.enterContext(Node("--name=new", seed=self.nodes[0]))
             until_redundant([*self.nodes, new])
         follower.catch_up()
         for node in (*self.nodes, new):

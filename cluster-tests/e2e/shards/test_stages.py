@@ -169,7 +169,8 @@ class Layers(unittest.TestCase):
         for view in "layered", "fold":
             error = self.node.error(f"ALTER MATERIALIZED VIEW {view} SET (shards = 2)")
             self.assertIn("without the events", error)
-        self.assertIn("no index was built", self.node.noticed("CREATE INDEX ON above (n)")[1])
+        self.sql("CREATE INDEX ON above (n)")
+        self.assertIn("changes of sharded", str(explained(self.node, "above")))
         self.assertEqual(self.sql("SELECT * FROM layered, above"), [(12, 12)])
 
         self.sql("DROP MATERIALIZED VIEW layered")
