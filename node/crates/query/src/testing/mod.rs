@@ -223,19 +223,23 @@ impl MemHost {
     pub fn restart_dataflows(&self, memory_bytes: usize, step_events: u64) {
         let dataflows =
             Dataflows::new(self.stores.clone(), memory_bytes).with_step_events(step_events);
-        *self.dataflows.lock() = Arc::new(dataflows);
+        self.restart_dataflows_with(|_| dataflows);
     }
 
     /// Like [`MemHost::restart_dataflows`], with the settings that `configure` adds.
     pub fn restart_dataflows_with(&self, configure: impl FnOnce(Dataflows) -> Dataflows) {
         let dataflows = configure(Dataflows::new(self.stores.clone(), 1 << 30));
-        *self.dataflows.lock() = Arc::new(dataflows);
+
+        // Shards run in tasks of their own, which a restart ends together with their process.
+        let mut present = self.dataflows.lock();
+        present.stop();
+        self.stores.fence();
+        *present = Arc::new(dataflows);
     }
 
     /// Like [`MemHost::restart_dataflows`], with a faulty operator.
     pub fn restart_with_mutant(&self, mutant: Mutant) {
-        let dataflows = Dataflows::new(self.stores.clone(), 1 << 30).with_mutant(mutant);
-        *self.dataflows.lock() = Arc::new(dataflows);
+        self.restart_dataflows_with(|dataflows| dataflows.with_mutant(mutant));
     }
 
     /// Changes the settings for subsequent folds.

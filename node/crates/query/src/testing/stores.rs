@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use alluvium_core::ids::ViewId;
 use alluvium_dataflow::copies::{StateStore, StateStores};
@@ -11,7 +12,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 /// The stores of all copies, which outlive a simulated restart.
 #[derive(Debug, Default)]
-pub struct MemStores(Mutex<BTreeMap<(ViewId, u32, bool), Arc<MemStore>>>);
+pub struct MemStores {
+    stores: Mutex<BTreeMap<(ViewId, u32, bool), Arc<MemStore>>>,
+    /// Set when the present process ends.
+    has_ended: Mutex<Arc<AtomicBool>>,
+}
 
 /// The state of one copy.
 #[derive(Debug, Default)]
@@ -20,6 +25,8 @@ pub struct MemStore {
     contents: Arc<Mutex<Contents>>,
     /// What a snapshot shows.
     frozen: Option<Contents>,
+    /// Set when the process that has opened the store ends.
+    has_ended: Arc<AtomicBool>,
 }
 
 /// Everything that a [`MemStore`] holds.
@@ -42,14 +49,25 @@ pub struct Contents {
 impl MemStores {
     /// Returns the store of a view's copy, or that of its audits.
     pub fn get(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<MemStore> {
-        let mut stores = self.0.lock();
+        let mut stores = self.stores.lock();
         Arc::clone(stores.entry((view, shard, scratch)).or_default())
+    }
+
+    /// Like [`MemStores::get`], but the result takes no writes after the next restart.
+    pub fn get_until_restart(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<MemStore> {
+        let contents = Arc::clone(&self.get(view, shard, scratch).contents);
+        Arc::new(MemStore { contents, frozen: None, has_ended: Arc::clone(&self.has_ended.lock()) })
+    }
+
+    /// Makes all stores that the present process has opened refuse further writes.
+    pub(super) fn fence(&self) {
+        std::mem::take(&mut *self.has_ended.lock()).store(true, Ordering::SeqCst);
     }
 }
 
 impl StateStores for MemStores {
     fn open(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<dyn StateStore> {
-        self.get(view, shard, scratch)
+        self.get_until_restart(view, shard, scratch)
     }
 }
 
@@ -57,6 +75,14 @@ impl MemStore {
     /// Locks the contents, so that a test can inspect or replace them.
     pub fn contents(&self) -> MutexGuard<'_, Contents> {
         self.contents.lock()
+    }
+
+    fn writable(&self) -> Result<MutexGuard<'_, Contents>, StorageError> {
+        let contents = self.contents();
+        if self.has_ended.load(Ordering::SeqCst) {
+            return Err(StorageError("the node has restarted".into()));
+        }
+        Ok(contents)
     }
 
     fn entries(&self) -> Arc<BTreeMap<Vec<u8>, Vec<u8>>> {
@@ -113,11 +139,11 @@ impl StateStore for MemStore {
 
     fn snapshot(&self) -> Arc<dyn StateStore> {
         let frozen = Some(self.frozen.as_ref().unwrap_or(&self.contents()).clone());
-        Arc::new(MemStore { contents: Arc::clone(&self.contents), frozen })
+        Arc::new(MemStore { contents: Arc::clone(&self.contents), frozen, ..MemStore::default() })
     }
 
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
-        let mut contents = self.contents();
+        let mut contents = self.writable()?;
         if let Some(left) = &mut contents.writes_left {
             *left =
                 left.checked_sub(1).ok_or_else(|| StorageError("the node has crashed".into()))?;
@@ -130,7 +156,7 @@ impl StateStore for MemStore {
     }
 
     fn clear(&self) -> Result<(), StorageError> {
-        *self.contents() = Contents::default();
+        *self.writable()? = Contents::default();
         Ok(())
     }
 

@@ -23,6 +23,8 @@ pub const SMALL_MEMORY: usize = 40_000;
 /// A database in a temporary directory. It must outlive its dataflows.
 pub struct Disk {
     store: Arc<Store>,
+    /// Held while a store and its mirror may differ.
+    writing: Arc<Mutex<()>>,
     _dir: TempDir,
 }
 
@@ -30,13 +32,16 @@ impl Disk {
     pub fn open() -> Disk {
         let dir = TempDir::new().unwrap();
         let options = StoreOptions::new(Arc::new(ManualClock::default()));
-        Disk { store: Arc::new(Store::open(dir.path(), options).unwrap()), _dir: dir }
+        let store = Arc::new(Store::open(dir.path(), options).unwrap());
+        Disk { store, writing: Arc::default(), _dir: dir }
     }
 
     /// Returns the dataflows of a node that has just started on this database.
     pub fn dataflows(&self, mirrors: Arc<MemStores>, memory_bytes: usize) -> Dataflows {
         let disk = DataflowStores(Arc::clone(&self.store));
-        Dataflows::new(Arc::new(DiskStores { disk, mirrors, open: Mutex::default() }), memory_bytes)
+        let writing = Arc::clone(&self.writing);
+        let stores = DiskStores { disk, mirrors, writing, open: Mutex::default() };
+        Dataflows::new(Arc::new(stores), memory_bytes)
     }
 }
 
@@ -45,6 +50,7 @@ impl Disk {
 struct DiskStores {
     disk: DataflowStores,
     mirrors: Arc<MemStores>,
+    writing: Arc<Mutex<()>>,
     open: Mutex<BTreeMap<(ViewId, u32, bool), Arc<DiskStore>>>,
 }
 
@@ -52,13 +58,15 @@ struct DiskStores {
 struct DiskStore {
     disk: Arc<dyn StateStore>,
     mirror: Arc<MemStore>,
+    writing: Arc<Mutex<()>>,
 }
 
 impl StateStores for DiskStores {
     fn open(&self, view: ViewId, shard: u32, scratch: bool) -> Arc<dyn StateStore> {
         let create = || {
             let disk = self.disk.open(view, shard, scratch);
-            let store = DiskStore { disk, mirror: self.mirrors.get(view, shard, scratch) };
+            let mirror = self.mirrors.get_until_restart(view, shard, scratch);
+            let store = DiskStore { disk, mirror, writing: Arc::clone(&self.writing) };
             store.follow_mirror();
             Arc::new(store)
         };
@@ -70,6 +78,7 @@ impl StateStores for DiskStores {
 impl DiskStore {
     /// Undoes the writes that the mirror has lost in a crash.
     fn follow_mirror(&self) {
+        let _writing = self.writing.lock();
         let contents = self.mirror.contents().clone();
         if self.disk.progress().unwrap() == contents.progress {
             return;
@@ -126,11 +135,13 @@ impl StateStore for DiskStore {
     }
 
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
+        let _writing = self.writing.lock();
         self.mirror.write(writes, progress)?;
         self.disk.write(writes, progress)
     }
 
     fn clear(&self) -> Result<(), StorageError> {
+        let _writing = self.writing.lock();
         self.mirror.clear()?;
         self.disk.clear()
     }
