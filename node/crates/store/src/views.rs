@@ -481,6 +481,19 @@ impl ViewStates {
         self.shared.databases.begin_flush_state()
     }
 
+    /// Starts a flush, unless the memtable has less than an eighth of its capacity.
+    ///
+    /// # Errors
+    /// If the database cannot be flushed.
+    pub fn flush_early(&self) -> Result<(), StoreError> {
+        let least = self.shared.options.state_memtable_bytes / 8;
+        if self.shared.databases.active_state_bytes() < least as u64 {
+            return Ok(());
+        }
+        self.note_flush();
+        self.shared.databases.begin_flush_state()
+    }
+
     fn note_flush(&self) {
         let now = self.shared.options.clock.elapsed().as_micros();
         let now = u64::try_from(now).expect("a process does not run for millennia");

@@ -374,6 +374,12 @@ impl Databases {
         self.state.property_int_value("rocksdb.num-files-at-level0").ok().flatten().unwrap_or(0)
     }
 
+    /// Returns the size of the state memtable that takes the writes.
+    pub(crate) fn active_state_bytes(&self) -> u64 {
+        let size = self.state.property_int_value("rocksdb.cur-size-active-mem-table");
+        size.ok().flatten().unwrap_or(0)
+    }
+
     /// Returns the total size of all memtables.
     pub(crate) fn memtable_bytes(&self) -> u64 {
         self.memtables.get_usage() as u64

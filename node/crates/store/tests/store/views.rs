@@ -239,6 +239,26 @@ fn a_checkpoint_becomes_durable_after_a_minute() {
 }
 
 #[test]
+fn an_early_flush_skips_a_memtable_that_is_nearly_empty() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = options();
+    options.state_memtable_bytes = 8 << 20;
+    let store = Store::open(dir.path(), options).unwrap();
+    let views = store.views();
+    views.write(id(1, 0), ViewCheckpoint { row: b"one", ..Default::default() }).unwrap();
+    views.flush_early().unwrap();
+
+    let puts = &[(vec![1], vec![0; 2 << 20])];
+    views.write(id(1, 0), ViewCheckpoint { row: b"two", puts, ..Default::default() }).unwrap();
+    assert_eq!(views.durable_row(id(1, 0)).unwrap(), None);
+    views.flush_early().unwrap();
+    while views.durable_row(id(1, 0)).unwrap().is_none() {
+        std::thread::yield_now();
+    }
+    assert_eq!(views.durable_row(id(1, 0)).unwrap().unwrap(), b"two");
+}
+
+#[test]
 fn the_newest_quarantined_events_are_kept() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = Store::open(dir.path(), options()).unwrap();
