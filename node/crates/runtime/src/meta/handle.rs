@@ -33,6 +33,9 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time a catalog read spends looking for a leader: the same as a partition read.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The time in which a former leader may still respond, as it does after a leadership transfer.
+const DEPOSED_WAIT: Duration = Duration::from_millis(250);
+
 /// The delay between attempts, cut short by a cluster change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -95,7 +98,7 @@ impl MetaHandle {
             let others =
                 known.map_or_else(|| self.cluster.candidates(GroupId::META), |leader| vec![leader]);
             for node in others.into_iter().filter(|node| *node != self.cluster.me()) {
-                match self.peers.change(node, &command).await {
+                match self.unless_deposed(node, self.peers.change(node, &command)).await {
                     Ok(Fetched::Applied(index)) => {
                         let changed = self.applied_here(index).await?;
                         return self.outcome(&command, changed, is_retry).await;
@@ -115,6 +118,33 @@ impl MetaHandle {
             }
             // Retry after either a cluster change or the timeout.
             let _ = tokio::time::timeout(RETRY_INTERVAL, changes.changed()).await;
+        }
+    }
+
+    /// Awaits a call to the leader, but not for long after another has been elected. A frozen one
+    /// would otherwise hold it up until its connection times out.
+    async fn unless_deposed<T>(
+        &self,
+        leader: NodeId,
+        call: impl Future<Output = Result<T, PeerError>>,
+    ) -> Result<T, PeerError> {
+        let mut changes = self.cluster.changes();
+        let known = self.cluster.owner(GroupId::META);
+        let is_new = |owner: NodeId| owner != leader && Some(owner) != known;
+        let deposed = async {
+            while !self.cluster.owner(GroupId::META).is_some_and(is_new) {
+                changes.changed().await.ok()?;
+            }
+            tokio::time::sleep(DEPOSED_WAIT).await;
+            Some(())
+        };
+        tokio::select! {
+            biased;
+            outcome = call => outcome,
+            Some(()) = deposed => Err(PeerError::Unreachable {
+                peer: leader.to_string(),
+                reason: "another node leads now".into(),
+            }),
         }
     }
 
@@ -209,7 +239,7 @@ impl MetaHandle {
         let leader = leader.or_else(|| self.cluster.owner(GroupId::META));
         let known = leader.filter(|leader| *leader != self.cluster.me());
         let asked = known.ok_or(ChangeError::NotLeader { leader })?;
-        match self.peers.catalogue_index(asked).await {
+        match self.unless_deposed(asked, self.peers.catalogue_index(asked)).await {
             Ok(PeerResponse::Here(index)) => Ok(index),
             Ok(PeerResponse::Remote(_) | PeerResponse::NotServed(_)) | Err(_) => {
                 Err(ChangeError::NotLeader { leader })

@@ -515,9 +515,9 @@ pub fn part_response(result: Result<PartOutcome, AppendError>) -> proto::PartRes
         Err(AppendError::Suspended { reason }) => Outcome::Suspended(reason),
         Err(error @ AppendError::DiskFull) => Outcome::DiskFull(error.to_string()),
         Err(error @ (AppendError::Lost | AppendError::InDoubt)) => Outcome::Lost(error.to_string()),
+        Err(AppendError::Refused { reason }) => Outcome::Damaged(reason),
         Err(
             error @ (AppendError::Damaged { .. }
-            | AppendError::Refused { .. }
             | AppendError::UnknownStream { .. }
             | AppendError::Invalid(_)
             | AppendError::Denied { .. }
