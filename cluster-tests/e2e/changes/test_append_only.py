@@ -40,6 +40,16 @@ class AppendOnly(Case):
         until(lambda: not self.is_logged())
         self.assertEqual(self.sql("SELECT count(*) FROM kept WHERE customer = 'bob'"), [(11_000,)])
 
+    def test_the_pairs_of_a_join_that_works_in_slices_go_to_the_log(self):
+        self.start("forever")
+        self.sql("CREATE STREAM copies (item INT, copy INT)")
+        self.create("kept", "SELECT id, copy FROM orders JOIN copies USING (item)")
+        self.sql("INSERT INTO orders SELECT n, 'bob', 1 FROM range(2000) g (n)")
+        self.assertEqual(self.sql("SELECT count(*) FROM kept"), [(0,)])
+        self.sql("INSERT INTO copies SELECT 1, n FROM range(1000) g (n)")
+        self.assertEqual(self.sql("SELECT count(*), max(copy) FROM kept"), [(2_000_000, 999)])
+        self.assertTrue(self.is_logged())
+
     def test_a_read_by_key_is_right_at_once_and_sorts_the_rows(self):
         self.fill()
         with alluvium_client.Client(self.node.client) as client:

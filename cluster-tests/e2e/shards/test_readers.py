@@ -135,9 +135,9 @@ class Cluster(Transfers):
                     self.await_transfers()
                 new = self.enterContext(Node("--name=new", seed=self.nodes[0]))
                 until_redundant([*self.nodes, new])
-            until(lambda: len(copies(new, "v")) == 8)
-            with repeating(self.transfer) as self.has_failed, self.nodes[2].frozen():
-                self.await_transfers()
+                until(lambda: len(copies(new, "v")) == 8)
+                with self.nodes[2].frozen():
+                    self.await_transfers()
             until_redundant([*self.nodes, new])
         follower.catch_up()
         for node in (*self.nodes, new):

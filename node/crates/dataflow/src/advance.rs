@@ -143,7 +143,9 @@ impl Stepper<'_> {
                     None => Ranges::next(&mut progress, pins.clone(), size.events_max)?,
                 };
                 if next.count == 0 && !progress.deferred.is_empty() {
-                    state = self.resume(state, &mut size).await?;
+                    let mut progress = state.progress.clone().unwrap_or_default();
+                    self.update_log(&state, &mut progress);
+                    state = Box::pin(self.step(state, work, progress, &mut size)).await?;
                     continue;
                 }
                 let has_closed = self.move_closed_time(&mut progress, next.count);
@@ -151,6 +153,9 @@ impl Stepper<'_> {
                 let has_moved = has_closed || has_inherited || settled != progress.settled;
                 let is_idle = next.count == 0 && !has_moved && progress.links.seed != Seed::Copied;
                 if is_idle && self.time <= progress.time && !progress.usage.is_empty() {
+                    if state.behind.is_pending() {
+                        state = blocking(move || state.finish_writing().map(|()| state)).await??;
+                    }
                     for (id, (_, pins)) in &indirect {
                         let former = progress.frontiers.insert(*id, ends(pins));
                         state.is_readable &= former.as_ref() == progress.frontiers.get(id);
@@ -160,9 +165,9 @@ impl Stepper<'_> {
                     return Ok(state);
                 }
                 progress.time = progress.time.max(self.time);
-                self.update_log(&state, &mut progress);
                 work = Work::Events(next, &lenders);
             }
+            self.update_log(&state, &mut progress);
             state = self.step(state, work, progress, &mut size).await?;
         }
     }

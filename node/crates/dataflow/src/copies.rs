@@ -12,7 +12,9 @@ use alluvium_core::slice::Slice;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::{Clock, Time};
 use alluvium_sql::error::SqlError;
-use alluvium_views::dataflow::{self, Mutant, Operator, Progress, StorageError, SweepMutant};
+use alluvium_views::dataflow::{
+    self, Mutant, Operator, Progress, StepError, StorageError, SweepMutant,
+};
 use arrow::array::{ArrayRef, RecordBatch};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, OwnedRwLockWriteGuard, RwLock, Semaphore, mpsc, watch};
@@ -27,8 +29,10 @@ use super::ranges::Pins;
 use super::rates::{Rates, Timer};
 use super::request::Frontiers;
 use super::round_status::RoundStatus;
+use super::silence::Silences;
 use super::snapshot::{Offer, Snapshot};
 pub use super::store::StateStore;
+use super::write_behind::WriteBehind;
 
 /// Arrow's 32-bit offsets limit the size of a batch, and so that of a step.
 const STEP_BYTES_MAX: usize = 1 << 30;
@@ -69,6 +73,7 @@ pub struct Dataflows {
     /// Notified when the copy of a companion is created, which the catalog does not announce.
     pub new_companion: Notify,
     pub(crate) caches: Caches,
+    pub(crate) silences: Silences,
     pub(crate) step_bytes_max: usize,
     /// The changes that wait for subscribers.
     pub backlog: Arc<Backlog>,
@@ -92,7 +97,7 @@ pub struct DataflowCopy {
     pub(crate) state: Arc<RwLock<State>>,
     /// The state in which an audit computes the view again.
     pub scratch: Arc<RwLock<State>>,
-    /// The stored state.
+    /// The stored state. In a backlog of a view without shards, it may lack the last step.
     pub store: Arc<dyn StateStore>,
     /// Taken in turn by the statements that repeat a write to a table after a conflict.
     pub retries: Arc<tokio::sync::Mutex<()>>,
@@ -119,6 +124,8 @@ pub struct DataflowCopy {
 pub struct State {
     /// The stored state.
     pub store: Arc<dyn StateStore>,
+    /// The same store, for the steps of a backlog.
+    pub(crate) behind: Arc<WriteBehind>,
     /// What the store holds, or `None` if that has not been read yet.
     pub progress: Option<Progress>,
     /// The plan with which it was last opened.
@@ -181,6 +188,7 @@ impl Dataflows {
             new_companion: Notify::new(),
             steps: StepPermits::new(step_bytes_max, 1),
             caches: Caches::new(0),
+            silences: Silences::default(),
             step_bytes_max,
             backlog: Backlog::new(memory_bytes / 5),
             step_events_max: 32_768,
@@ -539,8 +547,10 @@ impl State {
     ) -> Arc<RwLock<State>> {
         let progress = None;
         let feed = Feed::default();
+        let behind = Arc::new(WriteBehind::new(store));
         Arc::new(RwLock::new(State {
-            store,
+            store: Arc::<WriteBehind>::clone(&behind),
+            behind,
             progress,
             plan: None,
             aims: BTreeMap::new(),
@@ -572,7 +582,18 @@ impl State {
     }
 
     /// Deletes the state, and ends its subscriptions. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the copy is stopped, because another copy may have its store by now.
     pub fn clear(&mut self) -> Result<(), SqlError> {
+        if self.stop.load(Ordering::Relaxed) {
+            return Err(SqlError::unavailable(StepError::Stopped));
+        }
+        self.clear_for_removal()
+    }
+
+    /// Like [`State::clear`], for the removal that has stopped the copy.
+    pub(crate) fn clear_for_removal(&mut self) -> Result<(), SqlError> {
         self.close();
         self.feed = Feed::default();
         self.aims.clear();

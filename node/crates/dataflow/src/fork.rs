@@ -2,13 +2,14 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use alluvium_views::dataflow::{StorageError, Stored, Visit, Writes};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::merging::merge;
 use crate::store::StateStore;
 
 /// The memory that an entry takes beyond its key and value.
@@ -54,37 +55,12 @@ impl Fork {
         let bounds = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
         let mut range = entries.range::<[u8], _>(bounds);
         let next = || if direction.is_lt() { range.next() } else { range.next_back() };
-        let mut own = std::iter::from_fn(next).peekable();
-
-        // Each entry of the base comes after the own ones before it, unless one replaces it.
-        let mut visit_up_to = |key: &[u8], value: &[u8]| {
-            while let Some((own_key, own_value)) = own.next_if(|(it, _)| key.cmp(it) != direction) {
-                if let Some(own_value) = own_value {
-                    visit(own_key, own_value)?;
-                }
-                if own_key == key {
-                    return ControlFlow::Continue(());
-                }
-            }
-            visit(key, value)
+        let own = std::iter::from_fn(next).map(|(key, value)| (&key[..], value.as_deref()));
+        let scan = |visit: &mut Visit<'_>| match direction {
+            Ordering::Less => self.base.scan(start, end, visit),
+            Ordering::Equal | Ordering::Greater => self.base.scan_back(start, end, visit),
         };
-        let mut flow = ControlFlow::Continue(());
-        let mut visit_base = |key: &[u8], value: &[u8]| {
-            flow = visit_up_to(key, value);
-            flow
-        };
-        if direction.is_lt() {
-            self.base.scan(start, end, &mut visit_base)?;
-        } else {
-            self.base.scan_back(start, end, &mut visit_base)?;
-        }
-
-        // Visit what follows the last of those.
-        if flow.is_continue() {
-            let mut rest = own.filter_map(|(key, value)| Some((key, value.as_ref()?)));
-            let _ended_early = rest.try_for_each(|(key, value)| visit(key, value));
-        }
-        Ok(())
+        merge(own, direction, scan, visit)
     }
 }
 

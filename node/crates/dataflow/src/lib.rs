@@ -12,8 +12,9 @@
 //!
 //! 1. [`plan`] and [`pins`]: the inputs. [`copies`] holds this node's copies until their `removal`.
 //! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
-//!    events that [`ranges`] chooses, and `state` writes the steps. [`step_size`] keeps them
-//!    within their memory, and [`permits`] admits them. `added_columns` keeps the state of a table
+//!    events that [`ranges`] chooses, and `state` writes the steps, in a backlog through
+//!    [`write_behind`] (with `merging`). [`step_size`] keeps them within their memory, and
+//!    [`permits`] admits them. `added_columns` keeps the state of a table
 //!    through `ADD COLUMN`, and `hot` keeps what steps use in memory. [`temporal`] orders the steps
 //!    of a temporal join, and `loads` (with `load_ends`) gives it the commit time of a large
 //!    `COPY`.
@@ -21,8 +22,8 @@
 //!    several copies at one frontier, if need be through a [`fork`]. [`feed`] passes changes to
 //!    subscribers, whom [`routing`] finds by key.
 //! 4. For the copies of other nodes, [`remote`] (with `remote_entries`) sends a
-//!    [`snapshot_request`], and `offers` serves it. [`shards`] finds their nodes, and `serving`
-//!    takes each [`request`].
+//!    [`snapshot_request`], and `offers` serves it. [`shards`] finds their nodes, of which it asks
+//!    those in [`silence`] (with `peer_waits`) last, and `serving` takes each [`request`].
 //! 5. A view over a stream with a retention has a `history`, and its copies `transfer` their
 //!    state. They follow a `DELETE` by an `erasure`, and a replacement can be their [`heir`].
 //! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
@@ -72,7 +73,9 @@ mod lender;
 mod load_ends;
 mod loads;
 pub mod maintainer;
+mod merging;
 mod offers;
+mod peer_waits;
 pub mod permits;
 pub mod pins;
 pub mod plan;
@@ -93,6 +96,7 @@ mod seeding;
 mod serving;
 mod sharded_inputs;
 pub mod shards;
+pub mod silence;
 pub mod slices;
 pub mod snapshot;
 pub mod snapshot_request;
@@ -104,5 +108,6 @@ pub mod temporal;
 mod transfer;
 mod trimming;
 pub mod version_10;
+pub mod write_behind;
 
 pub use self::state::random_token;

@@ -110,6 +110,13 @@ impl StepPermits {
         }
     }
 
+    /// Returns a shared permit if one is free, which means that a core is idle.
+    #[must_use]
+    pub fn spare(&self) -> Option<StepPermit> {
+        let permit = Arc::clone(&self.shared).try_acquire_owned().ok()?;
+        Some(StepPermit { bytes: self.shared_bytes, held: vec![permit] })
+    }
+
     /// Returns the permit that a state needs after a step, if any. `held` is the one before it.
     pub(crate) async fn for_spill(
         &self,

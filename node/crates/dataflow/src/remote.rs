@@ -88,7 +88,15 @@ impl Shards {
     pub async fn bookmark(&self, has_precedence: bool) -> Result<RemoteRows, SqlError> {
         let each = self.numbers().map(|shard| async move {
             let request = SnapshotRequest::Bookmark(self.wanted(shard)?, has_precedence);
-            Part::of(self.ask_any(shard, |_| ShardRequest::Snapshot(request.clone())).await?).await
+            let request = ShardRequest::Snapshot(request);
+            let mut nodes = Vec::from_iter(self.built.get(&shard).copied());
+            nodes.extend(self.holders(shard));
+            nodes.dedup();
+            let found = match self.ask_hedged(nodes, &request).await {
+                Some(found) => found,
+                None => self.ask_any(shard, |_| request.clone()).await?,
+            };
+            Part::of(found).await
         });
         Ok(self.with_parts(try_join_all(each).await?))
     }
@@ -130,7 +138,7 @@ impl Shards {
             let request = |need| ShardRequest::Snapshot(request(wanted, need));
 
             // First choice: a holder that has caught up.
-            let holders = self.host.shard_holders(&self.view, shard);
+            let holders = self.holders(shard);
             let at_once = request(if need == Need::Any { Need::Built } else { need });
             let mut found = self.ask_hedged(holders.clone(), &at_once).await;
 

@@ -53,10 +53,13 @@ impl Dataflows {
     pub async fn remove(&self, view: ViewId, shard: u32) -> Result<(), SqlError> {
         let copy = self.copy(view, shard);
         let _removal = copy.removal.lock().await;
+        if self.existing_shard(view, shard).is_none_or(|present| !Arc::ptr_eq(&present, &copy)) {
+            return Ok(());
+        }
         copy.stop.store(true, Ordering::Relaxed);
         for state in [&copy.state, &copy.scratch] {
             let mut state = Arc::clone(state).write_owned().await;
-            blocking(move || state.clear()).await??;
+            blocking(move || state.clear_for_removal()).await??;
         }
         self.copies.lock().remove(&(view, shard));
         Ok(())

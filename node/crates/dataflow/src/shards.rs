@@ -64,7 +64,10 @@ impl Shards {
         request: ShardRequest,
     ) -> Result<FragmentOutput, SqlError> {
         match node {
-            Some(node) => self.host.ask_peer(node, request.encode()).await,
+            Some(node) => {
+                let response = self.host.ask_peer(node, request.encode());
+                self.host.copies()?.response_of(node, response).await
+            }
             None => {
                 Maintainer { host: self.host.as_ref(), time: None, closed: None }
                     .serve(request)
@@ -95,9 +98,22 @@ impl Shards {
         Ok(ShardId { view: self.view.id, shard, fingerprint })
     }
 
+    /// Returns true if a node has lately left a request unanswered.
+    pub(crate) fn is_silent(&self, node: Option<NodeId>) -> bool {
+        let known = node.zip(self.host.copies().ok());
+        known.is_some_and(|(node, dataflows)| dataflows.is_silent(node))
+    }
+
+    /// Returns the nodes that maintain a shard, in the order in which they are asked.
+    pub(crate) fn holders(&self, shard: u32) -> Vec<Option<NodeId>> {
+        let mut nodes = self.host.shard_holders(&self.view, shard);
+        nodes.sort_by_cached_key(|node| self.is_silent(*node));
+        nodes
+    }
+
     /// Returns the nodes that maintain a shard, and then all others, which may still have it.
     pub(crate) fn possible_holders(&self, shard: u32) -> Vec<Option<NodeId>> {
-        let mut nodes = self.host.shard_holders(&self.view, shard);
+        let mut nodes = self.holders(shard);
         let peers = self.host.live_peers().into_iter().map(Some);
         for node in [None].into_iter().chain(peers) {
             if !nodes.contains(&node) {
@@ -117,7 +133,7 @@ impl Shards {
         let mut reason = "no node is alive".to_owned();
         for _ in 0..ATTEMPTS_MAX {
             let mut nodes = Vec::from_iter(self.built.get(&shard).copied());
-            nodes.extend(self.host.shard_holders(&self.view, shard));
+            nodes.extend(self.holders(shard));
             for node in nodes {
                 match self.ask(node, request.clone()).await {
                     // The other node's catalog may lag.

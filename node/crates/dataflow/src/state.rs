@@ -227,11 +227,20 @@ impl State {
         writes: &Writes,
         progress: &Progress,
     ) -> Result<(), StepError> {
+        Ok(self.store.write(writes, &self.stored_form(plan, progress)?)?)
+    }
+
+    /// Encodes the progress of a write. Fails if the copy is stopped.
+    fn stored_form(&self, plan: &DataflowPlan, progress: &Progress) -> Result<Vec<u8>, StepError> {
         if self.stop.load(Ordering::Relaxed) {
             return Err(StepError::Stopped);
         }
-        let stored = Progress { fingerprint: plan.text_fingerprint, ..progress.clone() };
-        Ok(self.store.write(writes, &stored.encode())?)
+        Ok(Progress { fingerprint: plan.text_fingerprint, ..progress.clone() }.encode())
+    }
+
+    /// Waits until the store has all steps.
+    pub(super) fn finish_writing(&mut self) -> Result<(), SqlError> {
+        self.behind.finish().inspect_err(|_| self.close()).map_err(SqlError::unavailable)
     }
 
     /// Applies events, after which the frontiers are those of `progress`.
@@ -291,16 +300,27 @@ impl State {
             && progress.deferred.is_empty()
             && self.progress.as_ref().is_some_and(|known| known.frontiers == progress.frontiers);
 
+        // Only the copy's next step may see a write that is not finished.
+        let rows = events.iter().map(RecordBatch::num_rows).sum::<usize>() as u64;
+        let is_backlog = dataflows.step_events_max <= 2 * rows || !progress.deferred.is_empty();
+        let is_unseen = !plan.is_table && !plan.has_stages() && !self.feed.has_subscribers();
+        let may_lag = is_backlog && is_unseen && !stays_readable && !self.is_fork();
+
         // If the write fails, only the store knows whether it had an effect.
         let cache = self.cache;
         self.close();
         let feed = std::mem::take(&mut self.feed);
         let own_puts = writes.puts.len();
         writes.puts.append(&mut lent.puts);
-        self.write(plan, &writes, &progress)?;
+        let writes = Arc::new(writes);
+        self.behind.finish()?;
+        if may_lag && let Some(permit) = dataflows.steps.spare() {
+            self.behind.begin(Arc::clone(&writes), self.stored_form(plan, &progress)?, permit)?;
+        } else {
+            self.write(plan, &writes, &progress)?;
+        }
         if let Some(loan) = &mut loan {
-            writes.puts.truncate(own_puts);
-            loan.cache.write(&writes);
+            loan.cache.write(&writes.deletes, &writes.puts[..own_puts]);
         }
         self.cache = cache;
         self.feed = feed;

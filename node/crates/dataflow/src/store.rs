@@ -22,6 +22,11 @@ pub trait StateStore: Stored {
         Ok(())
     }
 
+    /// Begins to flush the earlier writes, unless they are too few to be worth a file.
+    fn flush_early(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Removes everything.
     fn clear(&self) -> Result<(), StorageError>;
 

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use alluvium_views::dataflow::{Progress, Scan, StorageError, Stored, Visit, Writes};
+use alluvium_views::dataflow::{Progress, Scan, StorageError, Stored, Visit};
 use parking_lot::Mutex;
 
 use super::filter::KeyFilter;
@@ -82,9 +82,9 @@ impl Cache {
         progress: &Progress,
     ) -> Result<Cached<'a>, StorageError> {
         let mut scanned = SCANNED_PER_LOOKUP * std::mem::take(&mut self.notes.get_mut().absences);
-        if self.filter.as_ref().is_none_or(KeyFilter::is_full) {
-            let key_count: u64 = progress.usage.iter().map(|usage| usage.entries).sum();
-            self.filter = KeyFilter::new(key_count as usize, self.half_bytes);
+        let key_count = progress.usage.iter().map(|usage| usage.entries).sum::<u64>() as usize;
+        if self.filter.as_ref().is_none_or(|filter| filter.is_worn(key_count)) {
+            self.filter = KeyFilter::new(key_count, self.half_bytes);
             scanned += SCANNED_FIRST;
         }
         if let Some(filter) = &mut self.filter {
@@ -93,8 +93,8 @@ impl Cache {
         Ok(Cached { cache: self, store })
     }
 
-    /// Applies the writes of a step, which the store has accepted.
-    pub fn write(&mut self, writes: &Writes) {
+    /// Applies the writes of a step.
+    pub fn write(&mut self, deletes: &[Vec<u8>], puts: &[(Vec<u8>, Vec<u8>)]) {
         // What the step has read is from before its writes.
         let notes = self.notes.get_mut();
         notes.bytes = 0;
@@ -112,14 +112,17 @@ impl Cache {
         // An operator that replaces entries is likely to replace the new ones in a later step.
         let mut replacing = BTreeSet::new();
         let mut gap = Gap::default();
-        for key in &writes.deletes {
+        for key in deletes {
             replacing.insert(key.first_chunk::<SPACE_BYTES>());
             self.points.forget(key);
             if self.ranges.has(key, &mut gap) {
                 self.ranges.delete(key);
             }
         }
-        for (key, value) in &writes.puts {
+        if let Some(filter) = &mut self.filter {
+            filter.reserve(puts.len());
+        }
+        for (key, value) in puts {
             if let Some(filter) = &mut self.filter {
                 filter.add(key);
             }

@@ -1,7 +1,8 @@
 //! A Bloom filter of the keys in a store, which is filled by a scan in slices.
 //!
 //! It has every key that was written since it was created, and every stored key before the position
-//! of its scan. Removed keys stay in it, until it is full and is replaced.
+//! of its scan. It grows by further *layers*, so a store that grows is not scanned again. Removed
+//! keys stay in it until they are the most, or its memory is used up. It is then replaced.
 
 use std::ops::ControlFlow;
 
@@ -14,10 +15,10 @@ const BITS_PER_KEY: u32 = 6;
 /// The most keys for each word. Under one in a hundred absent keys then seems to be present.
 const KEYS_PER_WORD: usize = 4;
 
-/// A new filter has room for this many times the stored keys, if its memory allows.
+/// A new layer has room for this many times the stored keys, if its memory allows.
 const GROWTH: usize = 4;
 
-/// The size of the smallest filter that the memory does not limit.
+/// The size of the smallest layer that the memory does not limit.
 const WORDS_MIN: usize = 256;
 
 /// An entry counts once more in a slice for each this many bytes.
@@ -25,35 +26,79 @@ const BYTES_PER_ENTRY: usize = 128;
 
 #[derive(Debug)]
 pub(super) struct KeyFilter {
-    words: Vec<u64>,
+    /// The layers that take no more keys.
+    closed: Vec<Layer>,
+    open: Layer,
+    bytes_max: usize,
     hasher: RandomState,
-    key_count: usize,
     /// The first key that the scan has not reached, or `None` once it has ended.
     unscanned: Option<Vec<u8>>,
+}
+
+#[derive(Debug)]
+struct Layer {
+    words: Vec<u64>,
+    key_count: usize,
+}
+
+impl Layer {
+    /// Returns an empty layer for several times `key_count` keys, unless it would soon be full.
+    fn new(key_count: usize, bytes_max: usize) -> Option<Layer> {
+        let wanted = (GROWTH * key_count / KEYS_PER_WORD).max(WORDS_MIN);
+        let word_count = wanted.min(bytes_max / size_of::<u64>());
+        (key_count + key_count / 2 < word_count * KEYS_PER_WORD)
+            .then(|| Layer { words: vec![0; word_count], key_count: 0 })
+    }
+
+    fn has_room(&self, key_count: usize) -> bool {
+        self.key_count + key_count <= self.words.len() * KEYS_PER_WORD
+    }
+
+    /// The high end of a hash chooses its word.
+    fn word_of(&self, hash: u64) -> usize {
+        ((u128::from(hash) * self.words.len() as u128) >> u64::BITS) as usize
+    }
+}
+
+/// The low end of a hash chooses its bits in a word.
+fn bits_of(hash: u64) -> u64 {
+    (0..BITS_PER_KEY).fold(0, |bits, number| bits | 1 << ((hash >> (6 * number)) & 63))
 }
 
 impl KeyFilter {
     /// Returns an empty filter for a store of `key_count` keys, unless it would soon be full.
     pub fn new(key_count: usize, bytes_max: usize) -> Option<KeyFilter> {
-        let wanted = (GROWTH * key_count / KEYS_PER_WORD).max(WORDS_MIN);
-        let word_count = wanted.min(bytes_max / size_of::<u64>());
-        if word_count * KEYS_PER_WORD <= key_count + key_count / 2 {
-            return None;
-        }
         Some(KeyFilter {
-            words: vec![0; word_count],
+            closed: Vec::new(),
+            open: Layer::new(key_count, bytes_max)?,
+            bytes_max,
             hasher: RandomState::new(),
-            key_count: 0,
             unscanned: Some(Vec::new()),
         })
     }
 
     pub fn bytes(&self) -> usize {
-        size_of_val(self.words.as_slice()) + self.unscanned.as_ref().map_or(0, Vec::len)
+        let words: usize = self.layers().map(|layer| size_of_val(layer.words.as_slice())).sum();
+        words + self.unscanned.as_ref().map_or(0, Vec::len)
     }
 
-    pub fn is_full(&self) -> bool {
-        self.words.len() * KEYS_PER_WORD < self.key_count
+    /// Returns true if a new filter would serve a store of `key_count` keys better.
+    pub fn is_worn(&self, key_count: usize) -> bool {
+        let has_grown_in_vain = !self.closed.is_empty() && GROWTH * key_count < self.key_count();
+        has_grown_in_vain || !self.open.has_room(0)
+    }
+
+    /// Makes room for this many further keys, if the memory allows.
+    pub fn reserve(&mut self, key_count: usize) {
+        if !self.open.has_room(key_count)
+            && let Some(layer) = Layer::new(
+                self.key_count() + key_count,
+                self.bytes_max.saturating_sub(self.bytes()),
+            )
+        {
+            let full = std::mem::replace(&mut self.open, layer);
+            self.closed.extend((full.key_count != 0).then_some(full));
+        }
     }
 
     /// Returns true if the key is certainly not stored.
@@ -61,14 +106,16 @@ impl KeyFilter {
         if self.unscanned.as_deref().is_some_and(|unscanned| unscanned <= key) {
             return false;
         }
-        let (word, bits) = self.place(key);
-        self.words[word] & bits != bits
+        let hash = self.hasher.hash_one(key);
+        let bits = bits_of(hash);
+        self.layers().all(|layer| layer.words[layer.word_of(hash)] & bits != bits)
     }
 
     pub fn add(&mut self, key: &[u8]) {
-        let (word, bits) = self.place(key);
-        self.key_count += usize::from(self.words[word] & bits != bits);
-        self.words[word] |= bits;
+        let hash = self.hasher.hash_one(key);
+        let (word, bits) = (self.open.word_of(hash), bits_of(hash));
+        self.open.key_count += usize::from(self.open.words[word] & bits != bits);
+        self.open.words[word] |= bits;
     }
 
     /// Adds the keys of about the next `entry_count` stored entries.
@@ -91,16 +138,11 @@ impl KeyFilter {
         Ok(())
     }
 
-    /// Returns the index of a key's word, and its bits there.
-    fn place(&self, key: &[u8]) -> (usize, u64) {
-        let hash = self.hasher.hash_one(key);
+    fn layers(&self) -> impl Iterator<Item = &Layer> {
+        self.closed.iter().chain([&self.open])
+    }
 
-        // The low end of the hash chooses the bits, and the high end the word.
-        let mut bits = 0_u64;
-        for number in 0..BITS_PER_KEY {
-            bits |= 1 << ((hash >> (6 * number)) & 63);
-        }
-        let word = (u128::from(hash) * self.words.len() as u128) >> u64::BITS;
-        (word as usize, bits)
+    fn key_count(&self) -> usize {
+        self.layers().map(|layer| layer.key_count).sum()
     }
 }

@@ -15,12 +15,15 @@ use alluvium_core::meta::Meta;
 use alluvium_core::meta::rounds::{Round, RoundId, RoundKind, Run};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::Progress;
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::timeout;
 
 use super::driver::Shard;
 use crate::advance::WriteGuard;
 use crate::copies::blocking;
 use crate::maintainer::changed;
+use crate::remote::HEDGE_DELAY;
 use crate::transfer::receive;
 
 /// The outcome of a search for the state of another node.
@@ -146,18 +149,24 @@ impl Shard {
             let position = progress.round.as_ref().filter(|_| self.can_go_on(progress, run))?;
             Some((position.round, position.action)).filter(|reached| least <= *reached)
         };
-        let peers = self.of.host.live_peers();
-        let reports = Vec::from_iter(peers.iter().map(|node| self.of.report(Some(*node), shard)));
+        let peers = self.of.host.live_peers().into_iter();
+        let mut reports = FuturesUnordered::from_iter(
+            peers.map(|node| async move { (node, self.of.report(Some(node), shard).await) }),
+        );
         let mut search = Search::Missing;
         let mut sources = Vec::new();
-        for (node, report) in peers.into_iter().zip(join_all(reports).await) {
-            match report {
-                Ok(report) => sources.extend(
+        loop {
+            match timeout(HEDGE_DELAY, reports.next()).await {
+                Ok(Some((node, Ok(report)))) => sources.extend(
                     report.progress.as_ref().and_then(reached).map(|at| (Reverse(at), node)),
                 ),
-                Err(error) => search = Search::Failed(error),
+                Ok(Some((_, Err(error)))) => search = Search::Failed(error),
+                // A slow node is awaited only while no other has the state.
+                Err(_) if sources.is_empty() => {}
+                Ok(None) | Err(_) => break,
             }
         }
+        drop(reports);
         sources.sort_unstable();
 
         for (_, node) in sources {

@@ -11,6 +11,7 @@ use alluvium_core::meta::holds::offset_in;
 use alluvium_core::meta::rounds::{Round, RoundChange, RoundId, RoundKind, Run};
 use alluvium_core::time::Time;
 use alluvium_sql::error::SqlError;
+use alluvium_views::dataflow::Payload;
 use futures::StreamExt;
 use tokio::time::timeout;
 
@@ -28,8 +29,11 @@ const ATTEMPTS_MAX: usize = 32;
 /// The time after which a proposer goes on without a node that does not respond.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// The longest wait for a turn, and the longest turn.
-pub(super) const TURN_MAX: Duration = Duration::from_secs(2);
+/// The longest turn. A proposer that freezes holds up the others for this long.
+pub(super) const TURN_MAX: Duration = Duration::from_secs(1);
+
+/// The longest wait for a turn.
+const TURN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The longest wait for all holders to flush a round. It outlasts the replacement of a dead one.
 const SETTLE_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -39,6 +43,9 @@ const SETTLE_WAIT_MAX: Duration = Duration::from_secs(60);
 const ROUND_STEPS: u64 = 8;
 const PARTS_MAX: u64 = 32;
 
+/// The most events that a step sends on. It needs about fifty times their size.
+const SENT_EVENTS_MAX: u64 = 8_192;
+
 impl Shards {
     pub(super) fn maintainer(&self) -> Maintainer<'_> {
         Maintainer { host: self.host.as_ref(), time: None, closed: None }
@@ -46,6 +53,17 @@ impl Shards {
 
     pub(super) fn round_id(&self, run: &Run, number: u64) -> RoundId {
         RoundId { view: self.view.id, run: run.id, number }
+    }
+
+    /// Returns the most events that a shard reads in one step. Only aggregates that are combined
+    /// before their exchange gain from large steps.
+    pub(super) fn events_per_step(&self) -> Result<u64, SqlError> {
+        let is_combined = self.plan.graph.stages.iter().any(|stages| {
+            let mut partial = stages.exchanges.iter().filter(|it| it.payload == Payload::Partials);
+            partial.any(|exchange| stages.stage_of(exchange.from) == 0)
+        });
+        let most = self.host.copies()?.step_events_max;
+        Ok(if is_combined { most } else { most.min(SENT_EVENTS_MAX) })
     }
 
     /// Sends a request to the copy of a shard on a node.
@@ -215,17 +233,17 @@ impl Shards {
         let freshness = Freshness::AtLeast(floor.into_iter().collect());
         let pins = self.host.pin_inputs(&self.plan, &freshness).await?;
         let steps = ROUND_STEPS * u64::from(self.plan.shards().unwrap_or(1));
-        let mut rounds = parts(&run.last().cut, &pins, steps * self.host.copies()?.step_events_max);
+        let mut rounds = parts(&run.last().cut, &pins, steps * self.events_per_step()?);
         rounds.push(Round { kind: RoundKind::Cut, cut: frontiers(&self.plan, &pins), closed });
         self.host.change_rounds(RoundChange::Add(self.round_id(run, run.newest()), rounds)).await
     }
 
     /// Waits for the turn to propose, which lasts until the result is dropped.
     pub(super) async fn take_turn(&self) -> Option<FragmentOutput> {
-        let node = *self.host.shard_holders(&self.view, 0).first()?;
+        let node = *self.holders(0).first()?;
         let asked = timeout(RESPONSE_WAIT_MAX, self.ask_copy(node, 0, RoundRequest::Turn));
         let mut response = asked.await.ok()?.ok()?.skip(1).boxed();
-        timeout(TURN_MAX, response.next()).await.ok()?.map(|_| response)
+        timeout(TURN_WAIT_MAX, response.next()).await.ok()?.map(|_| response)
     }
 }
 

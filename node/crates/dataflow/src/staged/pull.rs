@@ -21,7 +21,11 @@ use crate::advance::WriteGuard;
 use crate::maintainer::changed;
 use crate::round_request::{Delivery, Pull, RoundRequest, Supply};
 
-/// The longest wait for one message, in the first attempts. A frozen node costs a round no more.
+/// The longest wait for a response to begin, in the first attempts. A frozen node is then passed
+/// over, and so costs a round no more.
+const RESPONSE_WAIT_MAX: Duration = Duration::from_millis(600);
+
+/// The longest wait for each message of a response, in the first attempts.
 const SILENCE_MAX: Duration = Duration::from_millis(1_500);
 
 /// The pause after an attempt in which no copy of some sender was found, and the number of such
@@ -138,17 +142,27 @@ impl Shard {
         let mut by_node: BTreeMap<Option<NodeId>, Vec<u32>> = BTreeMap::new();
         let mut cycles = 0;
         for (shard, sender) in senders {
-            let nodes = self.sources(*shard, pull.after);
-            by_node.entry(nodes[sender.attempts % nodes.len()]).or_default().push(*shard);
+            let mut nodes = self.sources(*shard, pull.after);
             cycles = cycles.max(sender.absences / nodes.len());
+
+            // A silent node is asked only once all others have been found to have no copy.
+            let silent = Vec::from_iter(nodes.extract_if(.., |node| self.of.is_silent(*node)));
+            if nodes.len() <= sender.absences {
+                nodes.extend(silent);
+            }
+            by_node.entry(nodes[sender.attempts % nodes.len()]).or_default().push(*shard);
             sender.attempts += 1;
             sender.absences += 1;
         }
         // If no node has responded in time, the cause may be a slow link.
-        let silence_max = silence_max * (1 + cycles.min(8) as u32);
+        let factor = 1 + cycles.min(8) as u32;
+        let silence_max = silence_max * factor;
         let responses = by_node.into_iter().map(|(node, senders)| {
             let request = RoundRequest::Pull(Pull { senders, ..pull.clone() });
-            let response = stream::once(self.of.ask_copy(node, self.plan.shard, request));
+            let asked = self.of.ask_copy(node, self.plan.shard, request);
+            let response = stream::once(async move {
+                timeout(RESPONSE_WAIT_MAX * factor, asked).await.map_err(SqlError::unavailable)?
+            });
             let deliveries =
                 stream::unfold(response.try_flatten().boxed(), move |mut response| async move {
                     let message = timeout(silence_max, response.next()).await.ok()??.ok()?;

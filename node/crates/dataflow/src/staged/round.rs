@@ -14,8 +14,7 @@ use alluvium_core::meta::rounds::{Round, RoundId, RoundKind, Run};
 use alluvium_core::stream::Stream;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::{
-    Block, EntryPage, Exchange, Payload, Progress, RoundJournal, StepError, Stored, Supplied,
-    Writes, outbox_range,
+    Block, EntryPage, Progress, RoundJournal, StepError, Stored, Supplied, Writes, outbox_range,
 };
 
 use super::driver::Shard;
@@ -31,11 +30,9 @@ use crate::step_size::StepSize;
 /// The part of a step's memory that the rows from the inbox may take while they are encoded.
 const INBOX_SHARE: usize = 8;
 
-/// The most encoded rows that a step takes from the inbox, and the most events that it sends on. A
-/// step needs about fifty times their size, on each node and however small its share of the view
-/// is.
+/// The most encoded rows that a step takes from the inbox. It needs about fifty times their size,
+/// on each node and however small its share of the view is.
 const INBOX_BYTES_MAX: usize = 256 << 10;
-const SENT_EVENTS_MAX: u64 = 8_192;
 
 /// The most rounds by which a copy may be behind when it begins to count as built.
 const NEAR_ROUNDS_MAX: u64 = 4;
@@ -208,6 +205,12 @@ impl Shard {
             Ok(Writes::default())
         };
         let mut state = amend(state, end).await?;
+        if round.kind == RoundKind::Part {
+            // The blocks of a backlog can be deleted only once their round is flushed. This also
+            // keeps the memtables of a node in proportion to its share of the view.
+            let store = Arc::clone(&self.copy.store);
+            blocking(move || store.flush_early()).await?.map_err(SqlError::unavailable)?;
+        }
         if erased.is_some() {
             self.copy.rounds.erased_through.store(number, Ordering::Relaxed);
             self.copy.rounds.kept.lock().clear();
@@ -257,7 +260,7 @@ impl Shard {
     /// Fails with [`ErrorKind::OutOfRange`] if retention or compaction has deleted unread events.
     async fn read(&self, mut state: WriteGuard, cut: &Frontiers) -> Result<WriteGuard, SqlError> {
         let pins = self.pin_own(self.progress(&mut state)?, cut).await?;
-        let mut size = StepSize::new(self.events_per_step());
+        let mut size = StepSize::new(self.of.events_per_step()?);
         loop {
             state = self.finish_deferred(state, &mut size).await?;
             let mut progress = self.progress(&mut state)?.clone();
@@ -269,19 +272,6 @@ impl Shard {
             self.copy.rounds.counters.lock().events += ranges.count;
             state =
                 self.stepper().step(state, Work::Events(ranges, &[]), progress, &mut size).await?;
-        }
-    }
-
-    /// Only aggregates that are combined before their exchange gain from large steps.
-    fn events_per_step(&self) -> u64 {
-        let is_combined = |exchange: &Exchange| {
-            exchange.payload == Payload::Partials && self.stages().stage_of(exchange.from) == 0
-        };
-        let most = self.dataflows.step_events_max;
-        if self.stages().exchanges.iter().any(is_combined) {
-            most
-        } else {
-            most.min(SENT_EVENTS_MAX)
         }
     }
 

@@ -81,3 +81,31 @@ async fn a_cache_has_neither_a_failed_write_nor_discarded_state() {
     store.contents().is_damaged = true;
     assert_eq!(world.rows("TABLE v").await, world.rows(TOTALS).await);
 }
+
+#[tokio::test]
+async fn a_state_that_grows_is_not_scanned_again() {
+    let query = "SELECT name, amount FROM sales JOIN items ON items.id = item ORDER BY 2, 1";
+    let world = shop(query, 64 << 20).await;
+    sell(&world, 0..3).await;
+    let store = world.host.store_of("v");
+    store.contents().visited = 0;
+    let reads = sell(&world, 3..60).await;
+    let visited = store.contents().visited;
+    assert!(visited < 100 && reads < 300, "{visited} entries visited in {reads} reads");
+    assert_eq!(world.rows("TABLE v").await, world.rows(query).await);
+}
+
+#[tokio::test]
+async fn a_backlog_goes_on_after_any_of_its_writes_has_failed() {
+    for writes_left in 0..6 {
+        let world = shop(TOTALS, 0).await;
+        world.host.restart_dataflows_with(|it| it.with_hot_bytes(64 << 20).with_step_events(10));
+        sell(&world, 0..1).await;
+        world.csv("INSERT INTO sales SELECT n % 20, n FROM generate_series(1, 60) AS g (n)").await;
+        let store = world.host.store_of("v");
+        store.contents().writes_left = Some(writes_left);
+        assert!(world.try_csv("TABLE v", Default::default()).await.is_err(), "{writes_left}");
+        store.contents().writes_left = None;
+        assert_eq!(world.rows("TABLE v").await, world.rows(TOTALS).await, "{writes_left}");
+    }
+}

@@ -103,3 +103,33 @@ async fn a_reader_reports_the_rows_that_the_shards_leave_out() {
         assert_eq!(world.run("SELECT * FROM total").await.unwrap().notices, own);
     }
 }
+
+#[tokio::test]
+async fn shards_go_on_after_a_restart_within_a_round() {
+    let world = World::new();
+    let script = "CREATE TABLE t (k BIGINT PRIMARY KEY) WITH (partitions = 2);
+        CREATE MATERIALIZED VIEW v WITH (shards = 3) AS SELECT k FROM t";
+    world.script(script).await;
+    let view = world.host.views()["v"].current.clone();
+    for round in 1..=8 {
+        world.host.restart_dataflows(1 << 30, 1);
+        world.script(&format!("INSERT INTO t SELECT 8 * n + {round} FROM range(60) g (n)")).await;
+
+        // The other shards are still at work when the first has ended its round.
+        world.engine.maintain(&view, 0).await.unwrap();
+        world.host.restart_dataflows(1 << 30, 100);
+        assert_eq!(world.rows("SELECT count(*) FROM v").await, format!("{}\n", 60 * round));
+    }
+}
+
+#[tokio::test]
+async fn a_removed_copy_cannot_clear_the_store_of_its_successor() {
+    let world = totalled().await;
+    let (dataflows, view) = (world.host.dataflows().unwrap(), id(&world, "v"));
+    let removed = dataflows.copy(view, 0);
+    dataflows.remove(view, 0).await.unwrap();
+    let store = world.host.stores().get(view, 0, true);
+    store.contents().progress = Some(vec![1]);
+    assert!(removed.scratch.write().await.clear().is_err());
+    assert_eq!(store.contents().progress, Some(vec![1]));
+}

@@ -122,6 +122,10 @@ impl StateStore for DataflowStore {
         self.states.flush().map_err(|error| self.failed(&error))
     }
 
+    fn flush_early(&self) -> Result<(), StorageError> {
+        self.states.flush_early().map_err(|error| self.failed(&error))
+    }
+
     fn clear(&self) -> Result<(), StorageError> {
         // A removal flushes the database, which is not worth doing for nothing.
         if self.is_damaged() || self.progress() != Ok(None) {

@@ -101,7 +101,10 @@ pub(crate) async fn set_shards(
     Box::pin(containment::check(context, &view.definition, &definition, HistoryLoss::Refused))
         .await?;
     if replace_with_heir(context, view, &definition).await? {
-        return Ok(Vec::new());
+        return Ok(vec![format!(
+            "view \"{name}\" keeps its present shards until the new ones are built; system.views \
+             shows both"
+        )]);
     }
 
     // The view gets other operators, and is built from the events as any replacement is.

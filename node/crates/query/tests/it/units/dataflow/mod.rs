@@ -5,4 +5,6 @@ mod fuzz;
 mod permits;
 mod rates;
 mod request;
+mod silence;
 mod step_size;
+mod write_behind;
