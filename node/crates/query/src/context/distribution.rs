@@ -62,6 +62,7 @@ impl Context {
             is_placed
                 && scanned.contains(&rows.view.definition.name)
                 && !self.holds_whole(&rows.view)
+                && (choice == Choice::LeastLoaded || !self.has_few_rows(rows))
                 && is_worthwhile(&Vec::from_iter(sources))
         }));
         if !divided.is_empty() {
@@ -87,6 +88,7 @@ impl Context {
             tasks: Arc::clone(&self.tasks),
             caller: self.user(),
             is_analyzed: matches!(plan, LogicalPlan::Analyze(_)),
+            dataflows: self.host.dataflows(),
         };
         let Some(routing) = coordinator.route(readers, choice).await else { return Ok(None) };
         let mut state = state.clone();
@@ -101,6 +103,16 @@ impl Context {
         optimizer.enable_join_dynamic_filter_pushdown = false;
         optimizer.enable_topk_dynamic_filter_pushdown = false;
         Ok(Some(state))
+    }
+
+    /// Returns true if the shards of this node show that a view is small, whatever its streams are.
+    fn has_few_rows(&self, rows: &RowsTable) -> bool {
+        let Some((shards, dataflows)) = rows.plan.shards().zip(self.host.dataflows()) else {
+            return false;
+        };
+        let built = dataflows.statuses(rows.view.id).into_iter().filter(|(_, it)| it.is_built);
+        let most = built.map(|(_, status)| status.progress.rows.unsigned_abs()).max();
+        most.is_some_and(|most| most.saturating_mul(shards.into()) < self.pulled_events_max)
     }
 
     /// Returns the nodes that could read each slice or shard, in the order in which they are asked

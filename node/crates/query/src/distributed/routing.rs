@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{NodeId, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_dataflow::copies::Dataflows;
 use futures::future::join_all;
 
 use super::request::Request;
@@ -58,19 +59,27 @@ pub(crate) struct Coordinator {
     pub(crate) tasks: Arc<Tasks>,
     pub(crate) caller: Caller,
     pub(crate) is_analyzed: bool,
+    /// Knows the nodes that have lately fallen silent.
+    pub(crate) dataflows: Option<Arc<Dataflows>>,
 }
 
 impl Coordinator {
     /// Assigns the partitions to nodes that respond and have this node's version. Returns `None` if
     /// that leaves no other node.
     pub(crate) async fn route(self, mut all: Vec<Readers>, choice: Choice) -> Option<Routing> {
-        let Coordinator { node, tasks, caller, is_analyzed } = self;
+        let Coordinator { node, tasks, caller, is_analyzed, dataflows } = self;
+        let is_heard = |node: &NodeId| dataflows.iter().all(|known| !known.is_silent(*node));
+        for partition in all.iter_mut().filter(|it| it.nodes.iter().any(is_heard)) {
+            partition.nodes.retain(is_heard);
+        }
         let workers = node.workers();
         let (me, mut probed) = (workers.me(), BTreeSet::new());
         let readers = loop {
             let readers = assign(&all, choice);
             let new = readers.values().filter(|node| **node != me && probed.insert(**node));
-            let probes = new.map(|node| async { (*node, responds(workers.as_ref(), *node).await) });
+            let probes = new.map(|node| async {
+                (*node, responds(workers.as_ref(), dataflows.as_deref(), *node).await)
+            });
             let outcomes = join_all(Vec::from_iter(probes)).await;
             if outcomes.iter().all(|(_, responds)| *responds) {
                 break readers;
@@ -98,8 +107,14 @@ pub(crate) fn source_of_rows(view: ViewId) -> StreamId {
     StreamId(1 << 63 | view.0)
 }
 
-async fn responds(workers: &dyn Workers, node: NodeId) -> bool {
-    let probe = workers.call(node, Request::Probe.encode());
+async fn responds(workers: &dyn Workers, dataflows: Option<&Dataflows>, node: NodeId) -> bool {
+    let call = workers.call(node, Request::Probe.encode());
+    let probe = async {
+        match dataflows {
+            Some(dataflows) => dataflows.response_of(node, call).await,
+            None => call.await,
+        }
+    };
     tokio::time::timeout(PROBE_WAIT, probe).await.is_ok_and(|response| response.is_ok())
 }
 

@@ -197,6 +197,20 @@ impl Scan {
     }
 }
 
+/// What the coordinator expects of a scan, for the choice of joins.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Estimates {
+    /// The share of the rows that pass the query's comparisons of ranges.
+    pub selectivity: Option<f64>,
+    /// The number of distinct values in each column.
+    pub distinct_counts: Vec<Option<usize>>,
+}
+
+/// A change of the plan with which a node reads its ranges.
+pub(crate) trait Refinement: fmt::Debug + Send + Sync {
+    fn refine(&self, plan: Plan) -> Result<Plan>;
+}
+
 /// Scans offset ranges. In a stage with several tasks, each reads the ranges assigned to it.
 #[derive(Clone, Debug)]
 pub(crate) struct RangeScanExec {
@@ -206,6 +220,8 @@ pub(crate) struct RangeScanExec {
     node: Arc<dyn LocalNode>,
     /// The nodes of the statement, which only its coordinator knows.
     pub(super) routing: Option<Arc<Routing>>,
+    estimates: Estimates,
+    refinements: Vec<Arc<dyn Refinement>>,
     properties: Arc<PlanProperties>,
     opened: Arc<OnceCell<Result<Plan, SqlError>>>,
     metrics: ExecutionPlanMetricsSet,
@@ -232,7 +248,33 @@ impl RangeScanExec {
     ) -> RangeScanExec {
         let (properties, opened, metrics) =
             (scan.properties(partitions), Arc::default(), ExecutionPlanMetricsSet::new());
-        RangeScanExec { scan, ranges, node, routing: None, properties, opened, metrics }
+        RangeScanExec {
+            scan,
+            ranges,
+            node,
+            routing: None,
+            estimates: Estimates::default(),
+            refinements: Vec::new(),
+            properties,
+            opened,
+            metrics,
+        }
+    }
+
+    pub(crate) fn with_estimates(self, estimates: Estimates) -> RangeScanExec {
+        RangeScanExec { estimates, ..self }
+    }
+
+    /// Returns true if the scan checks a condition itself.
+    pub(crate) fn has_filter(&self) -> bool {
+        self.scan.filter.is_some()
+    }
+
+    /// Returns a copy that changes its plan once it has that.
+    pub(crate) fn refined(&self, refinement: Arc<dyn Refinement>) -> Plan {
+        let mut refined = self.clone();
+        refined.refinements.push(refinement);
+        refined.with_scan(self.scan.clone())
     }
 
     /// Returns a copy that has not been executed.
@@ -340,8 +382,13 @@ impl ExecutionPlan for RangeScanExec {
         let ranges: Vec<OffsetRange> = ranges.map(|(range, _)| *range).collect();
         let (scan, node, opened) = (self.scan.clone(), self.node.clone(), self.opened.clone());
         let partitions = self.partitions();
+        let refinements = self.refinements.clone();
         let rows = stream::once(async move {
-            let plan = opened.get_or_init(|| node.open(&scan, &ranges)).await.clone()?;
+            let open = || async {
+                let plan = node.open(&scan, &ranges).await?;
+                Ok(refinements.iter().try_fold(plan, |plan, it| it.refine(plan))?)
+            };
+            let plan = opened.get_or_init(open).await.clone()?;
             let share = (index..plan.output_partitioning().partition_count()).step_by(partitions);
             let share = share.map(|index| plan.execute(index, Arc::clone(&task)));
             Ok::<_, DataFusionError>(stream::select_all(share.collect::<Result<Vec<_>>>()?))
@@ -366,6 +413,17 @@ impl ExecutionPlan for RangeScanExec {
         _: &[Arc<Statistics>],
         _: &StatisticsArgs,
     ) -> Result<Arc<Statistics>> {
-        Ok(self.scan.statistics(self.ranges.iter().map(|(range, _)| *range)))
+        let statistics = self.scan.statistics(self.ranges.iter().map(|(range, _)| *range));
+        let mut statistics = Arc::unwrap_or_clone(statistics);
+        let Estimates { selectivity, distinct_counts } = &self.estimates;
+        let rows = statistics.num_rows.get_value().copied().unwrap_or(0);
+        for (column, count) in statistics.column_statistics.iter_mut().zip(distinct_counts) {
+            column.distinct_count = Precision::Inexact(count.unwrap_or(rows).min(rows).max(1));
+        }
+        // Other nodes may have rows in a range in which this one has none.
+        if let Some(share) = selectivity.filter(|share| 0.0 < *share) {
+            statistics.num_rows = statistics.num_rows.with_estimated_selectivity(share);
+        }
+        Ok(Arc::new(statistics))
     }
 }

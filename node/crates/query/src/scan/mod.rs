@@ -2,8 +2,10 @@
 //!
 //! `snapshot` selects the segments and tail rows that a query reads, `table` plans the scan, and
 //! `segments` reads the Parquet files, unless `positions` can do without them.
+//! `estimates` informs the plans of distributed joins.
 
 pub(crate) mod deferred;
+mod estimates;
 mod gaps;
 mod key_partitions;
 mod positions;

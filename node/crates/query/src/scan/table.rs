@@ -46,7 +46,7 @@ use super::snapshot::{
     OffsetBounds, ReadSnapshot, SegmentBounds, SegmentPart, TailPart, has_bounds,
 };
 use super::versions::VersionAdapters;
-use super::{gaps, key_partitions, positions};
+use super::{estimates, gaps, key_partitions, positions};
 use crate::distributed::codec::Codec;
 use crate::distributed::pull::RemoteExec;
 use crate::distributed::routing::Routing;
@@ -368,7 +368,10 @@ impl TableProvider for StreamTable {
         };
         let scan = Scan::new(&self.stream, projection, limit)?;
         let partitions = state.config().target_partitions();
-        Ok(Arc::new(RangeScanExec::new(scan, snapshot.ranges(), partitions, routing)))
+        let own = (self.snapshot().segments.as_slice(), &*self.stored);
+        let estimates = estimates::of_scan(state, own, &scan.schema, filters);
+        let ranges = RangeScanExec::new(scan, snapshot.ranges(), partitions, routing);
+        Ok(Arc::new(ranges.with_estimates(estimates)))
     }
 }
 

@@ -107,3 +107,29 @@ async fn the_exchange_follows_from_the_join_type() {
         assert_eq!(found, (broadcasts, shuffles), "{from}\n{plan}");
     }
 }
+
+#[tokio::test]
+async fn small_inputs_are_broadcast_instead_of_their_join_with_a_large_one() {
+    let world = World::with(|options| options.pulled_events_max = 0);
+    for (name, columns, rows) in [
+        ("sales", "value, value % 10, value % 100", 4_000),
+        ("shops", "value, 0, 0", 10),
+        ("items", "value, 0, 0", 100),
+    ] {
+        let script = format!(
+            "CREATE STREAM {name} (id BIGINT, shop BIGINT, item BIGINT) PARTITION BY (id) \
+             WITH (partitions = 4); INSERT INTO {name} SELECT {columns} FROM range({rows})"
+        );
+        world.script(&script).await;
+        world.host.seal(name).unwrap();
+    }
+    make_partitions_remote(&world);
+    let sql = "SELECT count(*) FROM sales JOIN shops ON sales.shop = shops.id \
+               JOIN items ON sales.item = items.id";
+    assert_eq!(world.rows(sql).await, "4000\n");
+
+    // The probe side of a join is printed last.
+    let plan = world.plan(sql).await;
+    assert!(plan.find("stream=items") < plan.find("stream=sales"), "{plan}");
+    assert!(plan.find("stream=shops") < plan.find("stream=sales"), "{plan}");
+}

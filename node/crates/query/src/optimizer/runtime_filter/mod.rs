@@ -28,7 +28,7 @@ use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
 
 use self::exec::{Keys, RuntimeFilterExec};
-use crate::distributed::scan::RangeScanExec;
+use crate::distributed::scan::{RangeScanExec, Refinement};
 use crate::lineage::{key_columns, origins};
 use crate::scan::table::reads_segments;
 
@@ -97,8 +97,26 @@ fn filtered_sides(join: &HashJoinExec) -> Result<Vec<Plan>> {
     Ok(vec![source, right])
 }
 
+/// Adds a filter to the plan within a [`RangeScanExec`].
+#[derive(Debug)]
+struct BelowCondition {
+    column: usize,
+    keys: Arc<Keys>,
+}
+
+impl Refinement for BelowCondition {
+    fn refine(&self, plan: Plan) -> Result<Plan> {
+        push_down(plan, self.column, &self.keys)
+    }
+}
+
 /// Adds the filter above each scan that supplies `column` of the plan.
 fn push_down(plan: Plan, column: usize, keys: &Arc<Keys>) -> Result<Plan> {
+    if let Some(scan) = plan.downcast_ref::<RangeScanExec>().filter(|scan| scan.has_filter()) {
+        // The filter goes below the scan's condition too, except for rows from other nodes.
+        let scan = scan.refined(Arc::new(BelowCondition { column, keys: Arc::clone(keys) }));
+        return Ok(RuntimeFilterExec::probe(scan, column, Arc::clone(keys)));
+    }
     if plan.is::<DataSourceExec>() || plan.is::<RangeScanExec>() {
         return Ok(RuntimeFilterExec::probe(plan, column, Arc::clone(keys)));
     }
