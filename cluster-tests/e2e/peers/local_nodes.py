@@ -47,6 +47,11 @@ class Node:
         fields = pathlib.Path(f"/proc/{self.pid}/stat").read_text().rsplit(")", 1)[1].split()
         return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
+    def written_bytes(self) -> int:
+        """Returns the bytes that the process has sent to the disk."""
+        counters = pathlib.Path(f"/proc/{self.pid}/io").read_text()
+        return int(re.findall(r"^write_bytes: (\d+)", counters, re.M)[0])
+
     def peak_mib(self) -> int:
         """Returns the highest resident memory of the process."""
         status = pathlib.Path(f"/proc/{self.pid}/status").read_text()

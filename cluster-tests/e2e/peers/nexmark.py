@@ -8,13 +8,16 @@ import re
 import statistics
 import subprocess
 import tempfile
+from collections.abc import Callable
+from typing import NamedTuple
 
 import duckdb
 import pyarrow
-from local_nodes import Node, cluster, head, median, row, seconds
+from local_nodes import REPETITIONS, Node, cluster, head, median, row, seconds
 
 HERE = pathlib.Path(__file__).resolve().parent
 EVENTS = int(os.environ.get("NEXMARK_EVENTS", "500000"))
+MODES = ("appended while the view exists", "stored before the view is created")
 
 # A person, three auctions and 46 bids in every 50 events, at 10,000 events a second.
 NUMBERS = f"""(SELECT n, n // 50 AS era, (hash(n) >> 1)::BIGINT AS h, hash(n, 1) % 1000000 AS r,
@@ -61,19 +64,48 @@ def columns(rows: pyarrow.Table, quote: str) -> str:
     return ", ".join(f"{quote}{it.name}{quote} {TYPES[str(it.type)]}" for it in rows.schema)
 
 
-def maintain(node: Node, query: str, data: dict[str, pyarrow.Table]) -> float:
-    """Returns the time from the first append until a read of the view includes the last."""
-    data = {name: rows for name, rows in data.items() if re.search(f"(FROM|JOIN) {name}", query)}
+class Cost(NamedTuple):
+    """What a node has spent on a view."""
+
+    seconds: float
+    cpu_seconds: float
+    written_bytes: float
+
+
+def cost(node: Node, *steps: Callable[[], object]) -> Cost:
+    """Runs some steps."""
+    cpu, written = node.cpu_seconds(), node.written_bytes()
+    taken = sum(seconds(step) for step in steps)
+    return Cost(taken, node.cpu_seconds() - cpu, node.written_bytes() - written)
+
+
+def inputs(query: str, data: dict[str, pyarrow.Table]) -> dict[str, pyarrow.Table]:
+    """Returns the streams that a query reads."""
+    return {name: rows for name, rows in data.items() if re.search(f"(FROM|JOIN) {name}", query)}
+
+
+def maintain(node: Node, query: str, data: dict[str, pyarrow.Table]) -> tuple[Cost, Cost]:
+    """Returns the costs of MODES, each until a read of the view includes the last event."""
     for name, rows in data.items():
         node.sql(f"CREATE STREAM {name} ({columns(rows, '')}) WITH (event_time = 'date_time')")
-    node.sql(f"CREATE MATERIALIZED VIEW v AS {query}")
+    create = functools.partial(node.sql, f"CREATE MATERIALIZED VIEW v AS {query}")
     # The view's columns differ between queries, so the driver must not prepare the read.
     read = functools.partial(node.session.execute, "SELECT * FROM v LIMIT 1", prepare=False)
-    taken = seconds(node.load, data) + seconds(read)
+    create()
+    live = cost(node, functools.partial(node.load, data), read)
+    node.sql("DROP MATERIALIZED VIEW v")
+    stored = cost(node, create, read)
     node.sql("DROP MATERIALIZED VIEW v")
     for name in data:
         node.sql(f"DROP STREAM {name} PURGE")
-    return taken
+    return live, stored
+
+
+def median_costs(node: Node, query: str, data: dict[str, pyarrow.Table]) -> list[Cost]:
+    """Returns the medians of each of MODES."""
+    runs = [maintain(node, query, data) for _ in range(REPETITIONS)]
+    by_mode = zip(*runs, strict=True)
+    return [Cost(*map(statistics.median, zip(*costs, strict=True))) for costs in by_mode]
 
 
 class Flink:
@@ -123,17 +155,29 @@ def run(binary: str) -> None:
         subprocess.Popen(java, stdin=pipe, stdout=pipe, stderr=quiet, text=True) as process,
         cluster(binary, 1) as [node],
     ):
-        flink, ratios = Flink(process), []
+        flink = Flink(process)
         for name, rows in data.items():
             flink.add(name, rows, f"{folder}/{name}.csv")
         flink.maintain(theirs["q0"])
         head(f"query, {EVENTS:,} events", "Alluvium, s", "Flink, s", "Flink / Alluvium")
+        results: list[tuple[list[Cost], float]] = []
+        events = 0
         for name, query in ours.items():
-            own = median(maintain, node, query, data)
+            own = median_costs(node, query, inputs(query, data))
             if name == "q6":
-                row(name, own, "not supported", "")
+                row(name, own[0].seconds, "not supported", "")
                 continue
             peer = median(flink.maintain, theirs[name])
-            ratios.append(peer / own)
-            row(name, own, peer, peer / own)
-        row("geometric mean", "", "", statistics.geometric_mean(ratios))
+            results.append((own, peer))
+            events += sum(len(rows) for rows in inputs(query, data).values())
+            row(name, own[0].seconds, peer, peer / own[0].seconds)
+
+    def ratio(mode: int) -> float:
+        return statistics.geometric_mean(peer / own[mode].seconds for own, peer in results)
+
+    row("geometric mean", "", "", ratio(0))
+    head("the events are", "ratio, geometric mean", "CPU, µs", "bytes written")
+    for mode, name in enumerate(MODES):
+        cpu = sum(own[mode].cpu_seconds for own, _ in results)
+        written = sum(own[mode].written_bytes for own, _ in results)
+        row(name, ratio(mode), cpu / events * 1e6, round(written / events))

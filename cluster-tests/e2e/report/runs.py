@@ -37,6 +37,7 @@ COMMANDS = {
     "applications": "python -m applications.benchmark applications",
     "routes": "python -m applications.benchmark routes",
     "failover": "bench cluster failover --kills 15 --state-mib 10",
+    "freezes": "python -m shards.freezes",
     "faults": "chaos cluster --nodes 3 --rounds 5 --fault kill-owner,pause-owner,split",
 }
 #: A benchmark reports a missing peer or a wrong result in its table, and still succeeds.

@@ -105,6 +105,7 @@ SECTIONS: dict[str, Callable[[Runs], Table]] = {
     "pgbench": printed("pgbench"),
     "folds": printed("folds", 0, 1, 3, 4, 5, 6),
     "nexmark": nexmark,
+    "nexmark-costs": lambda runs: tables(runs.output("nexmark"))[1],
     "top3": printed("top3"),
     "freshness": printed("freshness"),
     "shards": printed("shards"),
@@ -113,4 +114,5 @@ SECTIONS: dict[str, Callable[[Runs], Table]] = {
     "applications": printed("applications"),
     "routes": printed("routes"),
     "failover": failover,
+    "freezes": printed("freezes"),
 }

@@ -77,6 +77,8 @@ def _view_targets(tables: Tables) -> Iterator[Target]:
     name = "[Nexmark](#view-maintenance), rate over Flink's"
     name += " (the target is for 10 M events in Parquet)"
     yield Target(name, tables["nexmark"].figures("geometric mean", 7), least=4)
+    name = "the same for a view that is built over stored events"
+    yield Target(name, tables["nexmark-costs"].figures("^stored", 1), least=10)
     name = "[a join with a top 3](#view-maintenance), CPU time over Pathway's"
     yield Target(name, tables["top3"].figures("", 3), most=0.4)
     plain, joined = tables["freshness"].figures("", 1)
