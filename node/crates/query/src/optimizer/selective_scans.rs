@@ -16,7 +16,7 @@ use datafusion::logical_expr::Operator;
 use datafusion::physical_expr::expressions::{
     BinaryExpr, Column, InListExpr, IsNotNullExpr, IsNullExpr, Literal,
 };
-use datafusion::physical_expr::utils::{Guarantee, LiteralGuarantee};
+use datafusion::physical_expr::utils::{Guarantee, LiteralGuarantee, collect_columns};
 use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
 use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
@@ -28,8 +28,10 @@ type Plan = Arc<dyn ExecutionPlan>;
 /// Listed integers count as few if their column's range is this many times their number.
 const RANGE_FACTOR_MIN: usize = 1_000;
 
-/// From this many columns on, a scan gains even if many rows have the listed values.
+/// From this many columns on, a scan gains even if many rows have the listed values. Some of them
+/// must be outside of its condition.
 const WIDE_COLUMNS_MIN: usize = 6;
+const OTHER_COLUMNS_MIN: usize = 4;
 
 /// Evaluates `=` and `IN` within the scans that gain from it.
 #[derive(Debug)]
@@ -65,7 +67,8 @@ fn filtering(scan: &DataSourceExec) -> Option<Plan> {
 
     // The scan has one predicate, so the other parts stop pruning. Only a selective part is sure
     // to make up for that.
-    let is_wide = plain.len() == parts.len() && WIDE_COLUMNS_MIN <= scan.schema().fields().len();
+    let columns_min = WIDE_COLUMNS_MIN.max(collect_columns(&predicate).len() + OTHER_COLUMNS_MIN);
+    let is_wide = plain.len() == parts.len() && columns_min <= scan.schema().fields().len();
     let first = plain.iter().position(|part| {
         let mut listed = LiteralGuarantee::analyze(part).into_iter();
         listed.any(|it| {

@@ -26,6 +26,7 @@ use datafusion::physical_plan::execution_plan::replace_children_if_necessary;
 use datafusion::physical_plan::joins::{HashJoinExec, PartitionMode};
 use datafusion::physical_plan::recursive_query::RecursiveQueryExec;
 use datafusion::physical_plan::repartition::RepartitionExec;
+use datafusion_distributed::NetworkBoundaryExt;
 
 use self::exec::{Keys, RuntimeFilterExec};
 use crate::distributed::scan::{RangeScanExec, Refinement};
@@ -117,7 +118,8 @@ fn push_down(plan: Plan, column: usize, keys: &Arc<Keys>) -> Result<Plan> {
         let scan = scan.refined(Arc::new(BelowCondition { column, keys: Arc::clone(keys) }));
         return Ok(RuntimeFilterExec::probe(scan, column, Arc::clone(keys)));
     }
-    if plan.is::<DataSourceExec>() || plan.is::<RangeScanExec>() {
+    // Rows from another stage have already been sent, but can still narrow a join's own filter.
+    if plan.is::<DataSourceExec>() || plan.is::<RangeScanExec>() || plan.is_network_boundary() {
         return Ok(RuntimeFilterExec::probe(plan, column, Arc::clone(keys)));
     }
     let mut children: Vec<Plan> = plan.children().into_iter().cloned().collect();
