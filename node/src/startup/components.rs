@@ -272,7 +272,7 @@ impl Starting<'_> {
         let compiler = ViewCompiler::new(&engine_options(config))?;
         let ways = || ReplicaIo::new(store.log_writer(), outbox.clone(), cluster.clone());
         let threads = PartitionThreads::start(cores(), ways);
-        threads.first().spawn(inbox.clone().listen());
+        threads.first().spawn(inbox.clone().listen(cluster.clone()));
         let (stalls, reports) = mpsc::channel(STALLS_MAX);
         let supervisor = Supervisor {
             store: store.clone(),

@@ -29,7 +29,6 @@ use super::ranges::Pins;
 use super::rates::{Rates, Timer};
 use super::request::Frontiers;
 use super::round_status::RoundStatus;
-use super::silence::Silences;
 use super::snapshot::{Offer, Snapshot};
 pub use super::store::StateStore;
 use super::write_behind::WriteBehind;
@@ -73,7 +72,6 @@ pub struct Dataflows {
     /// Notified when the copy of a companion is created, which the catalog does not announce.
     pub new_companion: Notify,
     pub(crate) caches: Caches,
-    pub(crate) silences: Silences,
     pub(crate) step_bytes_max: usize,
     /// The changes that wait for subscribers.
     pub backlog: Arc<Backlog>,
@@ -188,7 +186,6 @@ impl Dataflows {
             new_companion: Notify::new(),
             steps: StepPermits::new(step_bytes_max, 1),
             caches: Caches::new(0),
-            silences: Silences::default(),
             step_bytes_max,
             backlog: Backlog::new(memory_bytes / 5),
             step_events_max: 32_768,

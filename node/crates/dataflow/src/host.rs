@@ -21,6 +21,7 @@ use crate::pins::{FragmentOutput, Freshness, PartitionPin};
 use crate::plan::DataflowPlan;
 use crate::ranges::Pins;
 use crate::rows::Batches;
+use crate::silence::SilentPeers;
 
 /// The last checkpoint of one partition of a fold.
 pub struct FoldState {
@@ -62,6 +63,9 @@ pub trait DataflowHost: Send + Sync {
 
     /// Returns the other nodes that are alive.
     fn live_peers(&self) -> Vec<NodeId>;
+
+    /// Follows the nodes whose links have fallen silent.
+    fn silent_peers(&self) -> SilentPeers;
 
     /// Sends an encoded request to another node. Returns once the response has begun.
     async fn ask_peer(&self, node: NodeId, request: Bytes) -> Result<FragmentOutput, SqlError>;

@@ -23,7 +23,7 @@
 //!    subscribers, whom [`routing`] finds by key.
 //! 4. For the copies of other nodes, [`remote`] (with `remote_entries`) sends a
 //!    [`snapshot_request`], and `offers` serves it. [`shards`] finds their nodes, of which it asks
-//!    those in [`silence`] (with `peer_waits`) last, and `serving` takes each [`request`].
+//!    those in [`silence`] last, and `serving` takes each [`request`].
 //! 5. A view over a stream with a retention has a `history`, and its copies `transfer` their
 //!    state. They follow a `DELETE` by an `erasure`, and a replacement can be their [`heir`].
 //! 6. [`bound`] says what limits the state of each operator. `closing` lets the time pass for
@@ -75,7 +75,6 @@ mod loads;
 pub mod maintainer;
 mod merging;
 mod offers;
-mod peer_waits;
 pub mod permits;
 pub mod pins;
 pub mod plan;

@@ -22,6 +22,7 @@ use crate::host::ShardHost;
 use crate::maintainer::Maintainer;
 use crate::pins::FragmentOutput;
 use crate::plan::DataflowPlan;
+use crate::silence::unless_silent;
 
 /// The attempts to find a shard, which with their pauses outlast the detection of a failed node.
 const ATTEMPTS_MAX: u32 = 100;
@@ -65,8 +66,12 @@ impl Shards {
     ) -> Result<FragmentOutput, SqlError> {
         match node {
             Some(node) => {
+                // Those who read a snapshot or take part in a round can turn to another copy.
                 let response = self.host.ask_peer(node, request.encode());
-                self.host.copies()?.response_of(node, response).await
+                if matches!(request, ShardRequest::Snapshot(_) | ShardRequest::Round(..)) {
+                    return self.unless_silent(Some(node), response).await?;
+                }
+                response.await
             }
             None => {
                 Maintainer { host: self.host.as_ref(), time: None, closed: None }
@@ -98,10 +103,21 @@ impl Shards {
         Ok(ShardId { view: self.view.id, shard, fingerprint })
     }
 
-    /// Returns true if a node has lately left a request unanswered.
+    /// See [`unless_silent`].
+    pub(crate) async fn unless_silent<T>(
+        &self,
+        node: Option<NodeId>,
+        response: impl Future<Output = T>,
+    ) -> Result<T, SqlError> {
+        match node {
+            Some(node) => unless_silent(self.host.silent_peers(), node, response).await,
+            None => Ok(response.await),
+        }
+    }
+
+    /// Returns true if the link from a node has fallen silent.
     pub(crate) fn is_silent(&self, node: Option<NodeId>) -> bool {
-        let known = node.zip(self.host.copies().ok());
-        known.is_some_and(|(node, dataflows)| dataflows.is_silent(node))
+        node.is_some_and(|node| self.host.silent_peers().borrow().contains(&node))
     }
 
     /// Returns the nodes that maintain a shard, in the order in which they are asked.

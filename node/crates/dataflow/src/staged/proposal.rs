@@ -243,7 +243,8 @@ impl Shards {
         let node = *self.holders(0).first()?;
         let asked = timeout(RESPONSE_WAIT_MAX, self.ask_copy(node, 0, RoundRequest::Turn));
         let mut response = asked.await.ok()?.ok()?.skip(1).boxed();
-        timeout(TURN_WAIT_MAX, response.next()).await.ok()?.map(|_| response)
+        let granted = timeout(TURN_WAIT_MAX, self.unless_silent(node, response.next())).await;
+        granted.ok()?.ok()?.map(|_| response)
     }
 }
 

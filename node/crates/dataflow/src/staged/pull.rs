@@ -21,11 +21,7 @@ use crate::advance::WriteGuard;
 use crate::maintainer::changed;
 use crate::round_request::{Delivery, Pull, RoundRequest, Supply};
 
-/// The longest wait for a response to begin, in the first attempts. A frozen node is then passed
-/// over, and so costs a round no more.
-const RESPONSE_WAIT_MAX: Duration = Duration::from_millis(600);
-
-/// The longest wait for each message of a response, in the first attempts.
+/// The longest wait for one message, in the first attempts.
 const SILENCE_MAX: Duration = Duration::from_millis(1_500);
 
 /// The pause after an attempt in which no copy of some sender was found, and the number of such
@@ -155,17 +151,14 @@ impl Shard {
             sender.absences += 1;
         }
         // If no node has responded in time, the cause may be a slow link.
-        let factor = 1 + cycles.min(8) as u32;
-        let silence_max = silence_max * factor;
+        let silence_max = silence_max * (1 + cycles.min(8) as u32);
         let responses = by_node.into_iter().map(|(node, senders)| {
             let request = RoundRequest::Pull(Pull { senders, ..pull.clone() });
-            let asked = self.of.ask_copy(node, self.plan.shard, request);
-            let response = stream::once(async move {
-                timeout(RESPONSE_WAIT_MAX * factor, asked).await.map_err(SqlError::unavailable)?
-            });
+            let response = stream::once(self.of.ask_copy(node, self.plan.shard, request));
             let deliveries =
                 stream::unfold(response.try_flatten().boxed(), move |mut response| async move {
-                    let message = timeout(silence_max, response.next()).await.ok()??.ok()?;
+                    let next = timeout(silence_max, self.of.unless_silent(node, response.next()));
+                    let message = next.await.ok()?.ok()??.ok()?;
                     Some(((node, Delivery::decode(&message).ok()?), response))
                 });
             deliveries.boxed()

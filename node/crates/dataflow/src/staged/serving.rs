@@ -26,7 +26,7 @@ use crate::snapshot_request::Wanted;
 use crate::transfer::chunks_of;
 
 /// The time for which a pull waits for a copy. The receiver then tries another.
-const PATIENCE: Duration = Duration::from_millis(250);
+const PATIENCE: Duration = Duration::from_millis(400);
 
 /// The size of a delivery, unless it has one larger block.
 const DELIVERY_BYTES: usize = 256 << 10;

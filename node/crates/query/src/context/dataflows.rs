@@ -19,6 +19,7 @@ use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_dataflow::ranges::Pins;
 use alluvium_dataflow::rows::Batches;
 use alluvium_dataflow::shards::Shards;
+use alluvium_dataflow::silence::SilentPeers;
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::HashKey;
 use alluvium_views::fingerprint::{hash, list};
@@ -119,6 +120,10 @@ impl DataflowHost for Context {
 
     fn holds_table(&self, table: &Stream) -> bool {
         self.slice_count(table.id).is_none() || self.holds_whole(&View::of_table(table))
+    }
+
+    fn silent_peers(&self) -> SilentPeers {
+        self.host.silent_peers()
     }
 
     fn live_peers(&self) -> Vec<NodeId> {

@@ -88,7 +88,7 @@ impl Context {
             tasks: Arc::clone(&self.tasks),
             caller: self.user(),
             is_analyzed: matches!(plan, LogicalPlan::Analyze(_)),
-            dataflows: self.host.dataflows(),
+            silent: self.host.silent_peers(),
         };
         let Some(routing) = coordinator.route(readers, choice).await else { return Ok(None) };
         let mut state = state.clone();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use alluvium_core::ids::{NodeId, PartitionNumber, StreamId, ViewId};
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_dataflow::copies::Dataflows;
+use alluvium_dataflow::silence::{SilentPeers, unless_silent};
 use futures::future::join_all;
 
 use super::request::Request;
@@ -59,16 +59,15 @@ pub(crate) struct Coordinator {
     pub(crate) tasks: Arc<Tasks>,
     pub(crate) caller: Caller,
     pub(crate) is_analyzed: bool,
-    /// Knows the nodes that have lately fallen silent.
-    pub(crate) dataflows: Option<Arc<Dataflows>>,
+    pub(crate) silent: SilentPeers,
 }
 
 impl Coordinator {
     /// Assigns the partitions to nodes that respond and have this node's version. Returns `None` if
     /// that leaves no other node.
     pub(crate) async fn route(self, mut all: Vec<Readers>, choice: Choice) -> Option<Routing> {
-        let Coordinator { node, tasks, caller, is_analyzed, dataflows } = self;
-        let is_heard = |node: &NodeId| dataflows.iter().all(|known| !known.is_silent(*node));
+        let Coordinator { node, tasks, caller, is_analyzed, silent } = self;
+        let is_heard = |node: &NodeId| !silent.borrow().contains(node);
         for partition in all.iter_mut().filter(|it| it.nodes.iter().any(is_heard)) {
             partition.nodes.retain(is_heard);
         }
@@ -78,7 +77,7 @@ impl Coordinator {
             let readers = assign(&all, choice);
             let new = readers.values().filter(|node| **node != me && probed.insert(**node));
             let probes = new.map(|node| async {
-                (*node, responds(workers.as_ref(), dataflows.as_deref(), *node).await)
+                (*node, responds(workers.as_ref(), silent.clone(), *node).await)
             });
             let outcomes = join_all(Vec::from_iter(probes)).await;
             if outcomes.iter().all(|(_, responds)| *responds) {
@@ -107,15 +106,9 @@ pub(crate) fn source_of_rows(view: ViewId) -> StreamId {
     StreamId(1 << 63 | view.0)
 }
 
-async fn responds(workers: &dyn Workers, dataflows: Option<&Dataflows>, node: NodeId) -> bool {
-    let call = workers.call(node, Request::Probe.encode());
-    let probe = async {
-        match dataflows {
-            Some(dataflows) => dataflows.response_of(node, call).await,
-            None => call.await,
-        }
-    };
-    tokio::time::timeout(PROBE_WAIT, probe).await.is_ok_and(|response| response.is_ok())
+async fn responds(workers: &dyn Workers, silent: SilentPeers, node: NodeId) -> bool {
+    let probe = unless_silent(silent, node, workers.call(node, Request::Probe.encode()));
+    matches!(tokio::time::timeout(PROBE_WAIT, probe).await, Ok(Ok(Ok(_))))
 }
 
 /// Returns the reader of each partition that has one.

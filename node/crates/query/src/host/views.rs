@@ -16,6 +16,7 @@ use alluvium_core::time::Time;
 use alluvium_core::view::{View, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
 use alluvium_dataflow::host::FoldState;
+use alluvium_dataflow::silence::SilentPeers;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::view::ViewChange;
 use alluvium_views::fold::Groups;
@@ -101,6 +102,11 @@ pub trait ViewHost: Send + Sync {
     /// Changes those rounds. Does nothing if the change is outdated.
     async fn change_rounds(&self, _change: RoundChange) -> Result<(), HostError> {
         Err(without_views())
+    }
+
+    /// Follows the nodes whose links have fallen silent.
+    fn silent_peers(&self) -> SilentPeers {
+        watch::Sender::default().subscribe()
     }
 
     /// Returns the other nodes that are alive.

@@ -112,6 +112,8 @@ pub struct Cluster {
     damaged: RwLock<BTreeMap<NodeId, BTreeSet<GroupId>>>,
     /// Nodes to which the link is broken.
     unlinked: RwLock<BTreeSet<NodeId>>,
+    /// Nodes from which no link has lately brought anything.
+    silent: watch::Sender<BTreeSet<NodeId>>,
     heard_deletion: AtomicU64,
     /// The routing that each partition which has split has last reported.
     heard_routings: RwLock<BTreeMap<GroupId, Routing>>,
@@ -193,6 +195,7 @@ impl Cluster {
             heard_routings: RwLock::default(),
             changed: watch::Sender::new(0),
             runs: watch::Sender::default(),
+            silent: watch::Sender::default(),
             metrics: ReplicationMetrics::default(),
             clock: NodeClock::new(me),
         }
@@ -304,6 +307,18 @@ impl Cluster {
         if before != owner {
             self.changed.send_modify(|count| *count += 1);
         }
+    }
+
+    /// Follows the nodes whose links have fallen silent.
+    pub fn silent_peers(&self) -> watch::Receiver<BTreeSet<NodeId>> {
+        self.silent.subscribe()
+    }
+
+    /// Records that the link from a node has fallen silent, or has brought a message.
+    pub fn set_silent(&self, node: NodeId, is_silent: bool) {
+        self.silent.send_if_modified(|nodes| {
+            if is_silent { nodes.insert(node) } else { nodes.remove(&node) }
+        });
     }
 
     /// Returns the last known owner of a group.

@@ -10,6 +10,7 @@ use alluvium_core::replica::{Envelope, FailureDetector, Input};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
+use crate::cluster::Cluster;
 use crate::ticker::TICK;
 
 /// A message from another replica of the group.
@@ -96,12 +97,15 @@ impl Inbox {
         self.silence.lock().heard(node);
     }
 
-    /// Notifies the replicas whenever a node goes silent. Runs until cancelled.
-    pub async fn listen(self: Arc<Self>) {
+    /// Notifies the replicas and `cluster` whenever a node goes silent. Runs until cancelled.
+    pub async fn listen(self: Arc<Self>, cluster: Arc<Cluster>) {
         loop {
             tokio::time::sleep(TICK).await;
             let silent = self.silence.lock().tick();
-            silent.into_iter().for_each(|node| self.report(PeerUnreachable::CutOff(node)));
+            for node in silent {
+                cluster.set_silent(node, true);
+                self.report(PeerUnreachable::CutOff(node));
+            }
         }
     }
 

@@ -186,6 +186,7 @@ impl Peer for PeerService {
             context.cluster.set_stopping(from, batch.stopping);
             context.cluster.set_damaged(from, batch.damaged.iter().copied().map(GroupId).collect());
             context.inbox.heard(from);
+            context.cluster.set_silent(from, false);
             let clock = context.cluster.clock();
             if let Some(wall_time) = batch.wall_time {
                 clock.sample(from, Time(wall_time));

@@ -42,6 +42,7 @@ use alluvium_core::transaction::{Activity, Holder};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_dataflow::copies::Dataflows;
 use alluvium_dataflow::host::FoldState;
+use alluvium_dataflow::silence::SilentPeers;
 use alluvium_query::SqlError;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
@@ -525,6 +526,10 @@ impl ViewHost for NodeHost {
         changed.map(drop).map_err(|error| HostError::Unavailable {
             reason: format!("a view with shards cannot advance without the catalog: {error}"),
         })
+    }
+
+    fn silent_peers(&self) -> SilentPeers {
+        self.cluster.silent_peers()
     }
 
     fn live_peers(&self) -> Vec<NodeId> {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use alluvium_base::trace;
 use alluvium_core::ids::{NodeId, Offset};
 use alluvium_core::meta::Locality;
+use alluvium_dataflow::silence::unless_silent;
 use alluvium_query::SqlError;
 use alluvium_query::host::{FragmentOutput, RemotePartition, Workers};
 use alluvium_runtime::partition::PartitionHandle;
@@ -16,7 +17,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use tracing::Span;
 
-use super::fragment::FragmentError;
+use super::fragment::{FragmentError, execute_fragment};
 
 /// The number of passes over a partition's replicas. A second pass may find a new owner.
 const ROUNDS: u32 = 2;
@@ -108,21 +109,18 @@ impl RemotePartition for RemoteReplicas {
         let mut failed = SqlError::unavailable(reason);
         for round in 1..=ROUNDS {
             changes.mark_unchanged();
-            for node in holders(&self.handle) {
+            let silent = peers.cluster().silent_peers();
+            let mut nodes = holders(&self.handle);
+            nodes.sort_by_cached_key(|node| silent.borrow().contains(node));
+            for node in nodes {
                 let span = trace::fragment(&self.statement, node, *number);
-                match super::fragment::execute_fragment(
-                    peers,
-                    node,
-                    *group,
-                    (start, end),
-                    errand.clone(),
-                    span,
-                )
-                .await
-                {
-                    Ok(rows) => return Ok(rows),
-                    Err(FragmentError::Query(error)) => return Err(error),
-                    Err(error @ (FragmentError::Node(_) | FragmentError::Busy { .. })) => {
+                let rows =
+                    execute_fragment(peers, node, *group, (start, end), errand.clone(), span);
+                match unless_silent(silent.clone(), node, rows).await {
+                    Ok(Ok(rows)) => return Ok(rows),
+                    Ok(Err(FragmentError::Query(error))) => return Err(error),
+                    Err(error) => failed = error,
+                    Ok(Err(error @ (FragmentError::Node(_) | FragmentError::Busy { .. }))) => {
                         tracing::debug!(
                             %error, %node, partition = %number,
                             "remote plan fragment failed"

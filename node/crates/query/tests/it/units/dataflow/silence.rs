@@ -1,28 +1,30 @@
-//! The nodes that are asked last.
+//! Requests to nodes that fall silent.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::pin::pin;
 
 use alluvium_core::ids::NodeId;
-use alluvium_dataflow::silence::Silences;
+use alluvium_dataflow::silence::unless_silent;
+use futures::poll;
+use tokio::sync::watch;
 
-#[test]
-fn a_node_is_silent_from_a_long_wait_until_it_responds_or_time_has_passed() {
-    let (silences, node, ms) = (Silences::default(), NodeId(1), Duration::from_millis);
-    silences.give_up(node, ms(0), ms(100));
-    assert!(!silences.has(node, ms(100)));
-    silences.give_up(node, ms(0), ms(300));
-    assert_eq!([300, 10_299, 10_300].map(|now| silences.has(node, ms(now))), [true, true, false]);
-    assert!(!silences.has(NodeId(2), ms(300)));
-    silences.hear(node, ms(400));
-    assert!(!silences.has(node, ms(400)));
+#[tokio::test]
+async fn a_request_ends_when_its_own_node_falls_silent() {
+    let silent = watch::Sender::new(BTreeSet::new());
+    let mut request = pin!(unless_silent(silent.subscribe(), NodeId(1), pending::<()>()));
+    silent.send_replace([NodeId(2)].into());
+    assert!(poll!(&mut request).is_pending());
+    silent.send_replace([NodeId(1)].into());
+    assert!(request.await.is_err());
 }
 
-#[test]
-fn a_node_that_answers_other_requests_is_not_silent() {
-    let (silences, node, ms) = (Silences::default(), NodeId(1), Duration::from_millis);
-    silences.hear(node, ms(200));
-    silences.give_up(node, ms(0), ms(300));
-    assert!(!silences.has(node, ms(300)));
-    silences.give_up(node, ms(0), ms(600));
-    assert!(silences.has(node, ms(600)));
+#[tokio::test]
+async fn a_node_that_is_silent_already_is_awaited() {
+    let silent = watch::Sender::new(BTreeSet::from([NodeId(1)]));
+    let response = async {
+        tokio::task::yield_now().await;
+        7
+    };
+    assert_eq!(unless_silent(silent.subscribe(), NodeId(1), response).await.ok(), Some(7));
 }
