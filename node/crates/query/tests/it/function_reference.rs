@@ -16,7 +16,9 @@ const INTRODUCTION: &str = "\
 Arguments in brackets are optional, `…` stands for more arguments, and positions count from 1.
 A function that returns `setof` gives several rows. [Expressions](EXPRESSIONS.md) describes
 operators and the forms that stand for other calls, such as `mod`, `date` and `json_agg`.
-[Views](VIEWS.md) lists the aggregates that a view can maintain.
+[Views](VIEWS.md) lists the aggregates that a view can maintain, and
+[Constraints](CONSTRAINTS.md) the functions of sequences. The results of `to_jsonb`,
+`jsonb_build_array`, `jsonb_build_object` and `jsonb_strip_nulls` are sent as `jsonb`.
 ";
 
 /// The functions that share a description.
