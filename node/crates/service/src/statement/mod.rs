@@ -376,7 +376,12 @@ async fn deliver(
     if asked.protocol == Protocol::Postgres {
         answer.as_of.clear();
     }
-    let mut batches = pin!(retry::rows(answer, |as_of| {
+    // It also buffers a few rows, so outside of cursors nobody misses them while a node may fail.
+    let may_hold = asked.protocol == Protocol::Postgres
+        && asked.transaction.is_none()
+        && !engine.host().live_peers().is_empty();
+    let held_bytes = if may_hold { retry::HELD_BYTES } else { 0 };
+    let mut batches = pin!(retry::rows(answer, held_bytes, |as_of| {
         // A frontier does not cover the transaction's own writes, so the first error stands.
         if asked.transaction.as_ref().is_some_and(|transaction| transaction.needs_commit()) {
             return std::future::ready(Err(SqlError::cancelled())).boxed();
