@@ -82,6 +82,21 @@ class LargeWindows(unittest.TestCase):
             self.assertEqual(right, [(30_000,)])
             self.assert_budget(node)
 
+    def test_computed_values_are_far_larger_than_their_rows(self) -> None:
+        long = "repeat('x', 12000) || id % 10"
+        queries = [
+            f"SELECT id, length(max({long}) OVER (ORDER BY id / 20000)) AS n FROM visits",
+            f"SELECT id, count({long}) OVER (ORDER BY id ROWS 12000 PRECEDING) AS n FROM visits",
+            f"SELECT sum(length(body)) / 10 AS n FROM (SELECT DISTINCT {long} AS body FROM visits)",
+        ]
+        for query in queries:
+            with self.subTest(query), Node(f"--memory-bytes={BUDGET_MB}MB") as node:
+                node.sql("CREATE STREAM visits (id BIGINT)")
+                node.sql("INSERT INTO visits SELECT * FROM generate_series(1, 30000)")
+                node.sql(f"CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS {query}")
+                self.assertEqual(node.sql("SELECT max(n) FROM v"), [(12_001,)])
+                self.assert_budget(node)
+
     def test_a_history_gains_a_window_and_loses_a_customer(self) -> None:
         flags = f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=2m", "--segment-age=200ms"
         node = self.enterContext(Node(*flags))

@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, RecordBatch, StringViewArray};
+use arrow::array::{ArrayRef, AsArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 
 use super::changes::Changes;
+use super::computed::{estimated_bytes, value_bytes};
 use super::context::{Context, StepError, bisect};
 use crate::fold::{Evaluate, EvaluateError};
 
@@ -50,6 +51,8 @@ pub(super) fn project(
     input: &Changes,
     context: &mut Context<'_>,
 ) -> Result<Changes, StepError> {
+    context.check(estimated_bytes(columns.iter().map(|column| &**column), &input.rows))?;
+
     // Try all rows at once. If that fails, quarantine only those that fail by themselves.
     let outcomes = bisect(0..input.len(), |rows| {
         let batch = slice(input, &rows);
@@ -71,8 +74,7 @@ pub(super) fn project(
     let computed =
         columns.iter().zip(output.rows.columns()).filter(|(column, _)| !column.is_trivial());
     for (_, values) in computed {
-        let texts = values.as_string_view_opt().map_or(0, StringViewArray::total_buffer_bytes_used);
-        context.spend(values.to_data().get_slice_memory_size()? + texts)?;
+        context.spend(value_bytes(values))?;
     }
     Ok(output)
 }

@@ -52,6 +52,7 @@ mod candidates;
 mod changes;
 mod codec;
 mod collected;
+mod computed;
 mod context;
 mod counts;
 mod deferred;

@@ -118,7 +118,8 @@ impl Frames {
             for Expansion { indexes, weights } in versions.filter(|it| !it.weights.is_empty()) {
                 let columns = take_all(decoded.columns(), &indexes)?;
                 let rows = conform(&window.rows.schema, columns, indexes.len())?;
-                let Some(part) = window.with_values(&self.functions, &rows, weights) else {
+                let Some(part) = window.with_values(&self.functions, &rows, weights, context)
+                else {
                     return Ok(None);
                 };
                 parts.push(part);

@@ -27,6 +27,7 @@ use arrow::error::ArrowError;
 
 use super::changes::{Changes, conform, nullable};
 use super::codec::RowCodec;
+use super::computed::estimated_bytes;
 use super::context::{Context, StepError};
 use super::pass::Pass;
 use super::spill::ValueStream;
@@ -43,6 +44,9 @@ const VERSION: u8 = 1;
 pub trait RunningTotal: Send + Sync + Debug {
     /// Returns the columns of its state.
     fn state_fields(&self) -> &[FieldRef];
+
+    /// Returns its argument, if it has one.
+    fn argument(&self) -> Option<&dyn Evaluate>;
 
     /// Returns its argument, if its value and its state are those of one row, as for `max`.
     fn chosen_argument(&self) -> Option<&dyn Evaluate>;
@@ -205,7 +209,7 @@ impl RunningTotals {
         // Evaluate the versions. The subtotals of the new one replace all after the start.
         for (rows, weight) in std::mem::take(&mut pass.shown).into_iter().zip([-1, 1]) {
             let rows = window.decode(slice::from_ref(&Version { rows, weight }))?;
-            let Some(version) = self.evaluate(window, &rows, weight, start) else {
+            let Some(version) = self.evaluate(window, &rows, weight, start, context) else {
                 return Ok(false);
             };
             effects.parts.extend(version.parts);
@@ -219,13 +223,14 @@ impl RunningTotals {
         Ok(true)
     }
 
-    /// Evaluates the rows that follow `start`, unless a function fails.
+    /// Evaluates the rows that follow `start`, unless they must spill.
     fn evaluate(
         &self,
         window: &Window,
         rows: &RecordBatch,
         weight: i64,
         start: Option<&Subtotal>,
+        context: &Context<'_>,
     ) -> Option<Evaluated> {
         let keys = window.peers.encode(rows).ok()?;
         let mut evaluated = Evaluated::default();
@@ -241,6 +246,10 @@ impl RunningTotals {
             }
 
             let chunk = rows.slice(first, count);
+            let arguments = self.functions.iter().filter_map(|function| function.argument());
+            if context.partition_bytes() < estimated_bytes(arguments, &chunk) {
+                return None;
+            }
             let (values, reached) = self.resume(state.as_deref(), &chunk, &peers).ok()?;
             evaluated.parts.push(window.extended(&chunk, values, vec![weight; count]).ok()?);
             if SPACING <= count {

@@ -37,6 +37,7 @@ use arrow::error::ArrowError;
 
 use super::changes::Changes;
 use super::codec::{EncodedRows, KeyCodec, RowCodec, SortKey, SortedChanges, ascending};
+use super::computed::estimated_bytes;
 use super::context::{Context, StepError};
 use super::deferred::Deferred;
 use super::fingerprint::keys_text;
@@ -234,7 +235,7 @@ impl Window {
             Functions::Running(running) => running.apply(self, &changes, spaces, context)?,
             Functions::Others(functions) => {
                 match self.versions(&changes, &mut spaces[0], context)? {
-                    Some(versions) => self.evaluate(functions, &versions)?,
+                    Some(versions) => self.evaluate(functions, &versions, context)?,
                     None => None,
                 }
             }
@@ -311,11 +312,12 @@ impl Window {
     }
 
     /// Returns each copy of the rows of some versions, with the values of the functions and the
-    /// weight of its version. Returns `None` if a function fails.
+    /// weight of its version. Returns `None` if they must spill.
     fn evaluate(
         &self,
         functions: &[Arc<dyn WindowFunction>],
         versions: &[Version],
+        context: &Context<'_>,
     ) -> Result<Option<Changes>, StepError> {
         // The functions see one version at a time.
         let rows = self.decode(versions)?;
@@ -325,8 +327,8 @@ impl Window {
             let count: usize = version.rows.iter().map(|(_, ranked)| ranked.copies as usize).sum();
             let partition = rows.slice(start, count);
             start += count;
-            let Some(part) = self.with_values(functions, &partition, vec![version.weight; count])
-            else {
+            let weights = vec![version.weight; count];
+            let Some(part) = self.with_values(functions, &partition, weights, context) else {
                 return Ok(None);
             };
             parts.push(part);
@@ -334,13 +336,19 @@ impl Window {
         Ok(Some(Changes::concat(&self.output.schema, parts)?))
     }
 
-    /// Returns the output for consecutive rows of a partition, or `None` if a function fails.
+    /// Returns the output for consecutive rows of a partition, or `None` if a function fails or
+    /// its arguments are too large.
     pub(super) fn with_values(
         &self,
         functions: &[Arc<dyn WindowFunction>],
         rows: &RecordBatch,
         weights: Vec<i64>,
+        context: &Context<'_>,
     ) -> Option<Changes> {
+        let arguments = functions.iter().flat_map(|function| function.arguments());
+        if context.partition_bytes() < estimated_bytes(arguments, rows) {
+            return None;
+        }
         let values = functions.iter().map(|function| function.evaluate(rows).ok());
         self.extended(rows, values.collect::<Option<_>>()?, weights).ok()
     }

@@ -106,6 +106,10 @@ impl dataflow::WindowFunction for OverPartition {
         self.stream_from(None)
     }
 
+    fn arguments(&self) -> Vec<&dyn Evaluate> {
+        self.arguments.iter().map(|argument| argument as &dyn Evaluate).collect()
+    }
+
     fn listed_argument(&self) -> Option<(&dyn Evaluate, bool)> {
         let name = self.call.fun.name();
         let listed = self.arguments.first().filter(|_| matches!(name, "array_agg" | "top_k"))?;

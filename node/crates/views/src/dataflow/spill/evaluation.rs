@@ -29,6 +29,9 @@ pub trait WindowFunction: Evaluate {
     /// Fails if the function fails on any rows.
     fn stream(&self) -> Result<Box<dyn ValueStream>, EvaluateError>;
 
+    /// Returns its arguments.
+    fn arguments(&self) -> Vec<&dyn Evaluate>;
+
     /// Returns true if the value of each row can be as large as all the rows that it reads.
     fn has_large_values(&self) -> bool;
 

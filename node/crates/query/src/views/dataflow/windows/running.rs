@@ -139,6 +139,10 @@ impl RunningTotal for Running {
         &self.state_fields
     }
 
+    fn argument(&self) -> Option<&dyn Evaluate> {
+        Some(self.window.arguments.first()?)
+    }
+
     fn chosen_argument(&self) -> Option<&dyn Evaluate> {
         Some(self.window.arguments.first().filter(|_| self.window.chooses)?)
     }

@@ -49,6 +49,10 @@ impl RunningTotal for RunningRank {
         &self.state_fields
     }
 
+    fn argument(&self) -> Option<&dyn Evaluate> {
+        None
+    }
+
     fn chosen_argument(&self) -> Option<&dyn Evaluate> {
         None
     }
