@@ -314,6 +314,12 @@ impl Cluster {
         self.silent.subscribe()
     }
 
+    /// Waits until the link from a node is silent.
+    pub async fn until_silent(&self, node: NodeId) {
+        // The sender lives as long as `self`, so this does not fail.
+        let _ = self.silent.subscribe().wait_for(|nodes| nodes.contains(&node)).await;
+    }
+
     /// Records that the link from a node has fallen silent, or has brought a message.
     pub fn set_silent(&self, node: NodeId, is_silent: bool) {
         self.silent.send_if_modified(|nodes| {

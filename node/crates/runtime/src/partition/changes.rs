@@ -1,25 +1,19 @@
 //! Lets a node without a replica sleep until a partition changes.
 //!
 //! The owner holds a request until it has other offsets or loses the partition. A frozen or deposed
-//! owner may never respond, so each other replica holds a request until it becomes the owner.
+//! owner may never respond, so the node also waits for a successor.
 //!
 //! A response is only a hint to ask for the offsets. It needs no confirmation of the leadership,
 //! which would wake a hibernating group.
 
 use std::ops::Range;
-use std::time::Duration;
 
-use alluvium_core::ids::{NodeId, Offset};
+use alluvium_core::ids::Offset;
 use alluvium_core::meta::version::HELD_REQUESTS;
-use futures::future::join_all;
 
 use super::handle::{PartitionHandle, Serving};
-use super::owner_request::SUCCESSOR_INTERVAL;
-use crate::peer::PeerResponse;
+use super::owner_request::SUCCESSOR_DELAY;
 use crate::peer::changes::HOLD_MAX;
-
-/// The pause before a replica that has failed is asked again.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 impl PartitionHandle {
     /// Completes when a remote partition may hold other offsets than the `known` ones. That is at
@@ -42,37 +36,14 @@ impl PartitionHandle {
         };
         let successors = async {
             // A short gap between two events costs the other replicas nothing.
-            tokio::time::sleep(SUCCESSOR_INTERVAL).await;
-            let mut waits = Vec::new();
-            for node in &replicas {
-                if *node != owner {
-                    waits.push(self.await_succession(*node));
-                }
-            }
-            join_all(waits).await;
-            std::future::pending::<()>().await;
+            tokio::time::sleep(SUCCESSOR_DELAY).await;
+            self.peers.find_successor(self.group, owner).await;
         };
         tokio::select! {
             // After a failure, the caller's next request looks for the owner.
             _ = self.peers.await_change(owner, self.group, Some(known)) => {}
             () = moved => {}
             () = successors => {}
-        }
-    }
-
-    /// Records a node as the owner whenever it has become that. Runs until cancelled.
-    async fn await_succession(&self, node: NodeId) {
-        loop {
-            // A deposed owner may still claim the partition, but cannot confirm its offsets.
-            if self.peers.await_change(node, self.group, None).await.is_ok() {
-                let confirmed = self.peers.frontier(node, self.group, None).await;
-                if matches!(confirmed, Ok(PeerResponse::Here(_))) {
-                    self.peers.cluster().seems_led_by(self.group, Some(node));
-                }
-                tokio::time::sleep(SUCCESSOR_INTERVAL).await;
-            } else {
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
         }
     }
 

@@ -16,8 +16,8 @@ use crate::peer::convert::RemoteEnds;
 use crate::peer::scan::RemoteRows;
 use crate::peer::{PeerError, PeerResponse};
 
-/// The interval at which a node without a replica looks for the successor of a silent owner.
-pub(super) const SUCCESSOR_INTERVAL: Duration = Duration::from_millis(300);
+/// The time after which a node without a replica looks for the successor of a slow owner.
+pub(super) const SUCCESSOR_DELAY: Duration = Duration::from_millis(300);
 
 /// The delay between attempts, cut short by a cluster change.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -129,18 +129,11 @@ impl PartitionHandle {
         }
     }
 
-    /// Completes when a replica other than the `silent` one turns out to own the partition.
-    async fn find_successor(&self, silent: NodeId) {
-        let cluster = self.peers.cluster();
-        loop {
-            tokio::time::sleep(SUCCESSOR_INTERVAL).await;
-            for node in cluster.candidates(self.group).into_iter().filter(|node| *node != silent) {
-                if let Ok(PeerResponse::Here(_)) = self.peers.frontier(node, self.group, None).await
-                {
-                    return cluster.seems_led_by(self.group, Some(node));
-                }
-            }
-        }
+    /// Completes when a replica other than the `asked` one turns out to own the partition.
+    async fn find_successor(&self, asked: NodeId) {
+        let _ =
+            tokio::time::timeout(SUCCESSOR_DELAY, self.peers.cluster().until_silent(asked)).await;
+        self.peers.find_successor(self.group, asked).await;
     }
 
     async fn call_local(&self, request: OwnerRequest) -> Result<OwnerResponse, ReadError> {

@@ -8,6 +8,7 @@ pub(crate) mod changes;
 pub mod convert;
 mod holds;
 pub mod scan;
+mod successor;
 pub mod syncs;
 pub mod transact;
 pub mod view_export;

@@ -156,7 +156,7 @@ impl Transactions {
                 response.unwrap_or(Response::Lost)
             }
             // An unresponsive former owner would otherwise delay the request.
-            () = cluster.owned_by_another(group, node, cluster.owner(group)) => Response::Lost,
+            () = self.peers.until_succeeded(group, node, cluster.owner(group)) => Response::Lost,
         }
     }
 

@@ -265,7 +265,11 @@ impl Sender {
         }) else {
             return false;
         };
-        match self.shared.peers.append(node, group).await {
+        let opened = tokio::select! {
+            opened = self.shared.peers.append(node, group) => opened,
+            () = self.shared.peers.until_succeeded(group, node, owner) => return true,
+        };
+        match opened {
             Ok(stream) => match self.prepare(node).await {
                 Some(sequencing) => self.session(node, stream, sequencing).await,
                 None => false,
@@ -311,11 +315,11 @@ impl Sender {
         if !self.unsent.iter().any(|part| self.own.needs_epoch(&part.part)) {
             return Some(Sequencing::NodeProducer);
         }
-        let (cluster, group) = (self.shared.peers.cluster().clone(), self.shared.group);
+        let (peers, group) = (Arc::clone(&self.shared.peers), self.shared.group);
         let begun = tokio::select! {
             begun = self.begin(owner) => begun,
             // A former owner may hang without responding.
-            () = cluster.owned_by_another(group, owner, Some(owner)) => Err(EpochError::Remote),
+            () = peers.until_succeeded(group, owner, Some(owner)) => Err(EpochError::Remote),
         };
         match begun {
             Ok(()) => Some(Sequencing::NodeProducer),
@@ -353,8 +357,8 @@ impl Sender {
         let mut session = Session { sender, answers, sent, again, moved: false };
         // `answered` is true if a part was completed or the next attempt can start at once.
         let (mut answered, mut is_open) = (false, true);
-        let cluster = self.shared.peers.cluster().clone();
-        let moved_on = cluster.owned_by_another(self.shared.group, node, Some(node));
+        let peers = Arc::clone(&self.shared.peers);
+        let moved_on = peers.until_succeeded(self.shared.group, node, Some(node));
         tokio::pin!(moved_on);
         // Finish the queued parts even after the queue is closed.
         while !session.moved && (is_open || !self.unsent.is_empty()) || !session.sent.is_empty() {
