@@ -284,7 +284,8 @@ impl RemoteRows {
         let request =
             |lease| SnapshotRequest::Scan { lease, index, is_last, ranges: ranges.to_vec() };
         let mut each = Vec::new();
-        for mut response in self.ask_each(request).await? {
+        for (part, response) in self.parts.iter().zip(self.ask_each(request).await?) {
+            let mut response = self.of.begun_unless_silent(part.node, response);
             if first(&mut response).await?[..] == [0] {
                 order = 0;
             }

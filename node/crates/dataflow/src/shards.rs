@@ -14,8 +14,8 @@ use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::Progress;
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::try_join_all;
+use futures::{StreamExt, TryStreamExt, stream};
 
 use super::request::{Frontiers, ShardId, ShardRequest};
 use crate::host::ShardHost;
@@ -27,6 +27,9 @@ use crate::silence::unless_silent;
 /// The attempts to find a shard, which with their pauses outlast the detection of a failed node.
 const ATTEMPTS_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// The part of a response during which a silent node is given up.
+const FIRST_BYTES: usize = 16 << 10;
 
 /// The means to reach the shards of one view.
 #[derive(Clone)]
@@ -113,6 +116,30 @@ impl Shards {
             Some(node) => unless_silent(self.host.silent_peers(), node, response).await,
             None => Ok(response.await),
         }
+    }
+
+    /// Makes a response fail if its node falls silent during its first bytes. Its statement can
+    /// then be planned again, while a longer one is better served by waiting for the connection.
+    pub(crate) fn begun_unless_silent(
+        &self,
+        node: Option<NodeId>,
+        response: FragmentOutput,
+    ) -> FragmentOutput {
+        let Some(node) = node else { return response };
+        let silent = self.host.silent_peers();
+        let messages = stream::try_unfold((response, 0), move |(mut response, bytes)| {
+            let silent = silent.clone();
+            async move {
+                let message = if bytes < FIRST_BYTES {
+                    unless_silent(silent, node, response.try_next()).await??
+                } else {
+                    response.try_next().await?
+                };
+                let bytes = bytes + message.as_ref().map_or(0, Bytes::len);
+                Ok::<_, SqlError>(message.map(|message| (message, (response, bytes))))
+            }
+        });
+        messages.boxed()
     }
 
     /// Returns true if the link from a node has fallen silent.

@@ -12,6 +12,21 @@ use tokio::sync::watch;
 /// Follows the nodes from which this one has lately heard nothing.
 pub type SilentPeers = watch::Receiver<BTreeSet<NodeId>>;
 
+/// Completes when a node falls silent that is not silent at the time of the call.
+pub fn any_falls_silent(mut silent: SilentPeers) -> impl Future<Output = ()> {
+    let mut known = silent.borrow_and_update().clone();
+    async move {
+        while silent.changed().await.is_ok() {
+            let now = silent.borrow_and_update().clone();
+            if !now.is_subset(&known) {
+                return;
+            }
+            known = now;
+        }
+        std::future::pending().await
+    }
+}
+
 /// Awaits a node's response, and fails if the node falls silent meanwhile. One that is silent
 /// already is the caller's last resort, and gets all the time that its connection allows.
 ///

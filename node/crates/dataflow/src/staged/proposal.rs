@@ -29,7 +29,7 @@ const ATTEMPTS_MAX: usize = 32;
 /// The time after which a proposer goes on without a node that does not respond.
 const RESPONSE_WAIT_MAX: Duration = Duration::from_millis(250);
 
-/// The longest turn. A proposer that freezes holds up the others for this long.
+/// The longest turn. One ends sooner if a node falls silent.
 pub(super) const TURN_MAX: Duration = Duration::from_secs(1);
 
 /// The longest wait for a turn.

@@ -16,6 +16,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::time::{sleep, timeout};
 
 use super::driver::Shard;
+use super::rotation::Rotation;
 use super::round::amend;
 use crate::advance::WriteGuard;
 use crate::maintainer::changed;
@@ -33,12 +34,9 @@ const ABSENCES_MAX: usize = 400;
 const WRITE_BYTES: usize = 1 << 20;
 
 /// A shard whose blocks have not all arrived.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Sender {
-    /// The number of requests for it so far.
-    attempts: usize,
-    /// The number of those since one has found a copy.
-    absences: usize,
+    rotation: Rotation,
     /// True once some of its blocks have arrived.
     has_begun: bool,
 }
@@ -92,7 +90,7 @@ impl Shard {
                 let Some(sender) = senders.get_mut(&delivery.sender) else { continue };
                 match delivery.supply {
                     Supply::Absent => {}
-                    Supply::Working => sender.absences = 0,
+                    Supply::Working => sender.rotation.found_working(),
                     Supply::More => sender.has_begun = true,
                     Supply::Complete => {
                         senders.remove(&delivery.sender);
@@ -113,7 +111,8 @@ impl Shard {
 
     /// Waits before an attempt if the last two have found no copy of some sender.
     async fn pause(&self, senders: &BTreeMap<u32, Sender>) -> Result<(), SqlError> {
-        let worst = senders.iter().map(|(shard, sender)| (sender.absences, *shard)).max();
+        let worst =
+            senders.iter().map(|(shard, sender)| (sender.rotation.absences(), *shard)).max();
         match worst {
             Some((ABSENCES_MAX.., shard)) => {
                 return Err(SqlError::unavailable(format!(
@@ -138,17 +137,10 @@ impl Shard {
         let mut by_node: BTreeMap<Option<NodeId>, Vec<u32>> = BTreeMap::new();
         let mut cycles = 0;
         for (shard, sender) in senders {
-            let mut nodes = self.sources(*shard, pull.after);
-            cycles = cycles.max(sender.absences / nodes.len());
-
-            // A silent node is asked only once all others have been found to have no copy.
-            let silent = Vec::from_iter(nodes.extract_if(.., |node| self.of.is_silent(*node)));
-            if nodes.len() <= sender.absences {
-                nodes.extend(silent);
-            }
-            by_node.entry(nodes[sender.attempts % nodes.len()]).or_default().push(*shard);
-            sender.attempts += 1;
-            sender.absences += 1;
+            let nodes = self.sources(*shard, pull.after);
+            cycles = cycles.max(sender.rotation.absences() / nodes.len());
+            let node = sender.rotation.next(&nodes, |node| self.of.is_silent(node));
+            by_node.entry(node).or_default().push(*shard);
         }
         // If no node has responded in time, the cause may be a slow link.
         let silence_max = silence_max * (1 + cycles.min(8) as u32);

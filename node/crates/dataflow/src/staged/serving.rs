@@ -8,8 +8,8 @@ use alluvium_core::meta::rounds::{RoundId, RoundKind};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{EntryPage, KeyRange, Progress, outbox_range};
 use bytes::Bytes;
-use futures::future::join_all;
-use futures::{StreamExt, stream};
+use futures::future::{join_all, select};
+use futures::{FutureExt, StreamExt, stream};
 use tokio::time::timeout;
 
 use super::driver::Shard;
@@ -21,6 +21,7 @@ use crate::pins::FragmentOutput;
 use crate::round_request::{Delivery, Pull, Report, RoundRequest, Supply};
 use crate::serving::encoded;
 use crate::shards::Shards;
+use crate::silence::any_falls_silent;
 use crate::snapshot::{Offer, Snapshot};
 use crate::snapshot_request::Wanted;
 use crate::transfer::chunks_of;
@@ -165,11 +166,13 @@ impl Shard {
 
     fn turn(&self) -> FragmentOutput {
         let granted = stream::once(Arc::clone(&self.copy.rounds.turn).lock_owned());
-        let held = granted.flat_map(|turn| {
+        // The request does not name its sender, so any node that falls silent may be that.
+        let has_frozen = any_falls_silent(self.of.host.silent_peers()).boxed();
+        let held = granted.zip(stream::iter([has_frozen])).flat_map(|(turn, has_frozen)| {
             // The timer runs in a task of its own, because a local caller does not poll the rest.
             let (ends, ended) = tokio::sync::oneshot::channel::<()>();
             tokio::spawn(async move {
-                let _has_expired = timeout(TURN_MAX, ended).await;
+                let _has_expired = timeout(TURN_MAX, select(ended, has_frozen)).await;
                 drop(turn);
             });
             response(Some(Bytes::from_static(&[1]))).chain(stream::pending()).inspect(move |_| {

@@ -5,6 +5,7 @@ mod fuzz;
 mod permits;
 mod rates;
 mod request;
+mod rotation;
 mod silence;
 mod step_size;
 mod write_behind;

@@ -5,7 +5,7 @@ use std::future::pending;
 use std::pin::pin;
 
 use alluvium_core::ids::NodeId;
-use alluvium_dataflow::silence::unless_silent;
+use alluvium_dataflow::silence::{any_falls_silent, unless_silent};
 use futures::poll;
 use tokio::sync::watch;
 
@@ -27,4 +27,15 @@ async fn a_node_that_is_silent_already_is_awaited() {
         7
     };
     assert_eq!(unless_silent(silent.subscribe(), NodeId(1), response).await.ok(), Some(7));
+}
+
+#[tokio::test]
+async fn only_a_new_silence_counts_even_if_it_precedes_the_first_poll() {
+    let silent = watch::Sender::new(BTreeSet::from([NodeId(1), NodeId(2)]));
+    let mut polled = pin!(any_falls_silent(silent.subscribe()));
+    let unpolled = pin!(any_falls_silent(silent.subscribe()));
+    silent.send_replace([NodeId(1)].into());
+    assert!(poll!(&mut polled).is_pending());
+    silent.send_replace([NodeId(1), NodeId(3)].into());
+    assert!(poll!(polled).is_ready() && poll!(unpolled).is_ready());
 }
