@@ -96,6 +96,15 @@ class Statements(unittest.TestCase):
             WHERE EXISTS (SELECT FROM orders WHERE own = customer.id AND customer.age = 30)"""
         self.assertEqual(self.node.sql(query), [(2,)])
 
+    def test_a_key_is_refused_before_the_copy_if_a_view_could_not_follow(self):
+        self.node.sql("CREATE TABLE late (id INT NOT NULL); INSERT INTO late VALUES (1)")
+        self.node.sql("CREATE MATERIALIZED VIEW none AS SELECT count(*) FROM late WHERE false")
+        with self.assertRaisesRegex(psycopg.Error, 'view "none" must be dropped or replaced'):
+            self.node.sql("ALTER TABLE late ADD PRIMARY KEY (id)")
+        self.assertEqual(self.node.sql("SELECT name FROM system.streams"), [("late",)])
+        self.node.sql("DROP MATERIALIZED VIEW none; ALTER TABLE late ADD PRIMARY KEY (id)")
+        self.assertEqual(self.node.sql("TABLE late"), [(1,)])
+
     def test_a_dump_of_postgresql_restores(self):
         self.postgres.sql(DUMPED, dbname=self.database)
         login = {"PGHOST": "127.0.0.1", "PGUSER": "postgres", "PGPASSWORD": PASSWORD}

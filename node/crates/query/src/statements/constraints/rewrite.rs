@@ -67,6 +67,7 @@ pub(crate) fn check(
                 )));
             }
         }
+        binder.check_allows_copy(view, old, definition)?;
     }
     Ok(())
 }

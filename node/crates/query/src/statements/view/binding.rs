@@ -11,7 +11,7 @@ use std::sync::Arc;
 use alluvium_core::ids::ViewId;
 use alluvium_core::meta::version::{DATAFLOW_HISTORY, VIEW_BINDINGS};
 use alluvium_core::schema::{HIDDEN_COLUMNS, SchemaChange, StreamSchema};
-use alluvium_core::stream::{Stream, StreamCatalog};
+use alluvium_core::stream::{Stream, StreamCatalog, StreamDefinition};
 use alluvium_core::view::{View, ViewCatalog, ViewDefinition};
 use alluvium_sql::error::SqlError;
 
@@ -112,6 +112,30 @@ impl Binder {
             }
         }
         Ok(())
+    }
+
+    /// Checks that a view can be built over a copy of `stream` that has another definition. A view
+    /// that also reads views passes, because those are built again first.
+    pub(crate) fn check_allows_copy(
+        &self,
+        view: &View,
+        stream: &Stream,
+        definition: &StreamDefinition,
+    ) -> Result<(), SqlError> {
+        if view.definition.reads.iter().any(|name| self.views.contains_key(name)) {
+            return Ok(());
+        }
+        let copy = Stream { definition: definition.clone(), ..stream.clone() };
+        let mut streams = Arc::clone(&self.streams);
+        Arc::make_mut(&mut streams).insert(stream.definition.name.clone(), Arc::new(copy));
+        let anew = ViewDefinition { folds: None, ..view.definition.clone() };
+        self.compiler.compile(&anew, &streams, &self.views).map(drop).map_err(|error| {
+            error.into_invalid(&format!(
+                "view \"{}\" must be dropped or replaced first, because it could not read \"{}\" \
+                 after this change",
+                view.definition.name, stream.definition.name
+            ))
+        })
     }
 
     /// Returns true if `view` names or depends on the column of `stream` at `index`.
