@@ -51,6 +51,7 @@
 
 pub mod cluster;
 pub mod error;
+mod handoff;
 pub mod ingest;
 pub mod meta;
 pub mod partition;

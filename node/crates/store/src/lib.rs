@@ -50,6 +50,7 @@ mod identity;
 mod keys;
 mod lock;
 
+mod log_batch;
 mod log_writer;
 mod metrics;
 pub mod nice;

@@ -4,26 +4,25 @@
 //! runs their callbacks in submission order. A failed write is fatal and nothing further is
 //! attempted, because a later sync can succeed without the pages that the failed one lost.
 //!
+//! A lone task gains nothing from the thread, so its [caller](LogWriter::write_or_wake) may write
+//! it. Whoever writes has the lock of the worker, and takes the tasks from the same queue.
+//!
 //! Invariant: a task's `done` callback runs only after its writes, and those of all earlier tasks,
 //! are synced.
 
-use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, TrySendError, sync_channel};
 use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
-use alluvium_core::ids::{GroupId, Index};
-use alluvium_core::replica::{Checkpoint, Envelope, Held, Persisted, Writes};
-use rocksdb::WriteBatch;
+use alluvium_core::replica::{Envelope, Held, Persisted, Writes};
+use parking_lot::Mutex;
 
-use crate::checkpoints;
-use crate::databases::Sync;
-use crate::entry;
 use crate::error::StoreError;
-use crate::keys;
+use crate::log_batch::{LastIndexes, write_all};
 use crate::nice;
 use crate::open_logs::OpenLogs;
 use crate::plug::{Plug, Plugs};
@@ -44,8 +43,12 @@ const BATCH_BYTES_MAX: u64 = 4 << 20;
 /// The longest that a batch waits for [plugs](Plug): about the time of the sync that it may save.
 const PLUGGED_MAX: Duration = Duration::from_micros(500);
 
-/// Writes at least this slow are logged, since metrics show how many were slow but not when.
-const SLOW_WRITE: Duration = Duration::from_millis(20);
+/// A caller writes a task of up to this size itself, if that follows this many batches of one task
+/// which took less than this time. The two thread switches that it saves matter only beside a quick
+/// sync, and a writer with several tasks at a time is better left to gather them.
+const LONE_BYTES_MAX: u64 = 16 << 10;
+const LONE_BATCHES_MIN: u32 = 4;
+const LONE_WRITE_MAX: Duration = Duration::from_millis(1);
 
 /// A replica's writes, with a callback to run once they are durable.
 pub struct WriteTask {
@@ -53,7 +56,7 @@ pub struct WriteTask {
     pub writes: Writes,
     /// The effects that must be withheld until the writes are durable.
     pub held: Held,
-    /// Runs on the log writer thread once the writes are durable. Must not block.
+    /// Runs on the thread that has written, once the writes are durable. Must not block.
     pub done: Box<dyn FnOnce(Vec<Envelope>, Persisted) + Send>,
 }
 
@@ -71,6 +74,7 @@ pub enum SubmitError {
 pub struct LogWriter {
     sender: SyncSender<Work>,
     queue: Arc<Queue>,
+    worker: Arc<WorkerSlot>,
     thread: Thread,
 }
 
@@ -113,6 +117,21 @@ impl LogWriter {
     /// Wakes the writer to process the queued tasks.
     pub fn wake(&self) {
         self.thread.unpark();
+    }
+
+    /// Like [`LogWriter::wake`], but writes a lone, small task on the calling thread while syncs
+    /// are quick. It then blocks for one sync, and runs the task's callback.
+    pub fn write_or_wake(&self) {
+        if let Some(mut slot) = self.worker.try_lock()
+            && let Some(worker) = slot.as_mut()
+            && let Some(task) = worker.take_lone()
+        {
+            if worker.complete(&mut vec![task]).is_continue() {
+                return;
+            }
+            *slot = None;
+        }
+        self.wake();
     }
 
     /// Like [`LogWriter::submit`], but does not wake the writer. The task may wait until
@@ -182,17 +201,26 @@ impl LogWriterThread {
             shared: Arc::downgrade(&shared),
         });
         let dir = shared.dir.clone();
-        let (last_indexes, barriers) = (LastIndexes::default(), Vec::new());
-        let worker =
-            Worker { shared, logs, receiver, queue: Arc::clone(&queue), last_indexes, barriers };
+        let worker = Arc::new(Mutex::new(Some(Worker {
+            shared,
+            logs,
+            receiver,
+            head: None,
+            queue: Arc::clone(&queue),
+            last_indexes: LastIndexes::default(),
+            barriers: Vec::new(),
+            lone_batches: 0,
+        })));
+        let slot = StopOnExit(Arc::clone(&worker));
         let thread = std::thread::Builder::new()
             .name("log-writer".into())
             .spawn(move || {
                 nice::set(nice::LOG_WRITER);
-                worker.run();
+                run(&slot);
             })
             .map_err(StoreError::io("start the log writer for", &dir))?;
-        let writer = LogWriter { sender: sender.clone(), queue, thread: thread.thread().clone() };
+        let writer =
+            LogWriter { sender: sender.clone(), queue, worker, thread: thread.thread().clone() };
         Ok((LogWriterThread { sender, thread: Some(thread) }, writer))
     }
 
@@ -212,50 +240,102 @@ impl Drop for LogWriterThread {
     }
 }
 
+/// The state of whoever writes. It is `None` once the writer has stopped.
+type WorkerSlot = Mutex<Option<Worker>>;
+
 struct Worker {
     shared: Arc<Shared>,
     logs: Arc<OpenLogs>,
     receiver: Receiver<Work>,
+    /// The head of the queue, if a caller has looked at it and left it to the thread.
+    head: Option<Work>,
     queue: Arc<Queue>,
     last_indexes: LastIndexes,
     /// Barriers to release once the current batch is done.
     barriers: Vec<SyncSender<()>>,
+    /// The number of the latest batches that had one task and were written quickly.
+    lone_batches: u32,
+}
+
+/// Drops the worker when its thread ends, even by a panic, so that nobody waits for it.
+struct StopOnExit(Arc<WorkerSlot>);
+
+impl Drop for StopOnExit {
+    fn drop(&mut self) {
+        *self.0.lock() = None;
+    }
+}
+
+/// Writes batches until the writer stops.
+fn run(StopOnExit(slot): &StopOnExit) {
+    let mut tasks = Vec::new();
+    loop {
+        let mut guard = slot.lock();
+        let Some(worker) = guard.as_mut() else { return };
+        match worker.next() {
+            Ok(work) => {
+                worker.queue.plugs.wait(PLUGGED_MAX);
+                let stop = worker.gather(work, &mut tasks);
+                if worker.complete(&mut tasks).is_break() || stop {
+                    *guard = None;
+                }
+            }
+            Err(TryRecvError::Empty) => {
+                drop(guard);
+                std::thread::park();
+            }
+            Err(TryRecvError::Disconnected) => return,
+        }
+    }
 }
 
 impl Worker {
-    fn run(mut self) {
-        let mut tasks = Vec::new();
-        while let Some(work) = self.next() {
-            self.queue.plugs.wait(PLUGGED_MAX);
-            let stop = self.gather(work, &mut tasks);
-            if let Err(error) = self.write(&tasks) {
-                (self.shared.options.on_fatal)(&error.to_string());
-                return;
+    fn next(&mut self) -> Result<Work, TryRecvError> {
+        self.head.take().map_or_else(|| self.receiver.try_recv(), Ok)
+    }
+
+    /// Takes the only task from the queue, if a caller should write it.
+    fn take_lone(&mut self) -> Option<WriteTask> {
+        let is_alone = self.shared.metrics.queued_tasks.get() == 1 && !self.queue.plugs.has_any();
+        if !is_alone || self.lone_batches < LONE_BATCHES_MIN {
+            return None;
+        }
+        match self.next().ok()? {
+            Work::Task(task)
+                if task.writes.install.is_none() && task.writes.size_bytes() <= LONE_BYTES_MAX =>
+            {
+                Some(*task)
             }
-            for task in tasks.drain(..) {
-                let WriteTask { writes, held, done } = task;
-                let bytes = writes.size_bytes();
-                self.queue.bytes.fetch_sub(bytes, Ordering::Relaxed);
-                self.shared.metrics.queued_tasks.lower(1);
-                self.shared.metrics.queued_bytes.lower(bytes);
-                let (envelopes, persisted) = held.release(writes.into_durable());
-                done(envelopes, persisted);
-            }
-            self.barriers.clear();
-            if stop {
-                return;
+            other => {
+                self.head = Some(other);
+                None
             }
         }
     }
 
-    fn next(&self) -> Option<Work> {
-        loop {
-            match self.receiver.try_recv() {
-                Ok(work) => return Some(work),
-                Err(TryRecvError::Empty) => std::thread::park(),
-                Err(TryRecvError::Disconnected) => return None,
+    /// Writes a batch and runs its callbacks. Breaks if the write has failed.
+    fn complete(&mut self, tasks: &mut Vec<WriteTask>) -> ControlFlow<()> {
+        match self.write(tasks) {
+            Ok(took) if tasks.len() == 1 && took < LONE_WRITE_MAX => {
+                self.lone_batches = self.lone_batches.saturating_add(1);
+            }
+            Ok(_) => self.lone_batches = 0,
+            Err(error) => {
+                (self.shared.options.on_fatal)(&error.to_string());
+                return ControlFlow::Break(());
             }
         }
+        for task in tasks.drain(..) {
+            let WriteTask { writes, held, done } = task;
+            let bytes = writes.size_bytes();
+            self.queue.bytes.fetch_sub(bytes, Ordering::Relaxed);
+            self.shared.metrics.queued_tasks.lower(1);
+            self.shared.metrics.queued_bytes.lower(bytes);
+            let (envelopes, persisted) = held.release(writes.into_durable());
+            done(envelopes, persisted);
+        }
+        self.barriers.clear();
+        ControlFlow::Continue(())
     }
 
     /// Collects the tasks that are already queued. Returns true if the thread must stop after them.
@@ -281,7 +361,10 @@ impl Worker {
         }
     }
 
-    fn write(&mut self, tasks: &[WriteTask]) -> Result<(), StoreError> {
+    /// Returns the time that the database has taken.
+    fn write(&mut self, tasks: &[WriteTask]) -> Result<Duration, StoreError> {
+        let mut took = Duration::ZERO;
+
         // A checkpoint install gets its own batch, because it must read and replace the writes of
         // earlier tasks.
         let is_install = |task: &WriteTask| task.writes.install.is_some();
@@ -293,145 +376,13 @@ impl Worker {
             // The segment threads also modify replica rows.
             let _manifest = installing.map(|_| self.shared.manifest.lock());
             let writes = tasks.iter().map(|task| &task.writes);
-            write_all(&self.shared, &self.logs, &mut self.last_indexes, writes)?;
+            took += write_all(&self.shared, &self.logs, &mut self.last_indexes, writes)?;
             if let Some((group, position)) = installing {
                 install::written(&self.shared, group, position);
             }
         }
-        Ok(())
+        Ok(took)
     }
-}
-
-/// Caches the last stored index of each group, so that an append can delete a conflicting suffix.
-#[derive(Debug, Default)]
-struct LastIndexes {
-    last: BTreeMap<GroupId, Index>,
-}
-
-impl LastIndexes {
-    fn last(&mut self, shared: &Shared, group: GroupId) -> Result<Index, StoreError> {
-        if let Some(&last) = self.last.get(&group) {
-            return Ok(last);
-        }
-        let last = shared.databases.last_entry(group)?.unwrap_or(Index(0));
-        self.last.insert(group, last);
-        Ok(last)
-    }
-}
-
-/// Writes and syncs one step directly, bypassing the log writer. Only for groups without a running
-/// replica.
-pub(crate) fn write_direct(
-    shared: &Shared,
-    logs: &OpenLogs,
-    writes: &Writes,
-) -> Result<(), StoreError> {
-    let mut batch = WriteBatch::default();
-    add(shared, logs, &mut LastIndexes::default(), writes, &mut batch, &mut Vec::new())?;
-    shared.databases.write(batch, Sync::Yes)
-}
-
-/// Writes all steps as one batch, and syncs it if any step requires that.
-fn write_all<'a>(
-    shared: &Shared,
-    logs: &OpenLogs,
-    last_indexes: &mut LastIndexes,
-    all: impl Iterator<Item = &'a Writes> + Clone,
-) -> Result<(), StoreError> {
-    let bytes: u64 = all.clone().map(Writes::size_bytes).sum();
-    let mut batch =
-        WriteBatch::with_capacity_bytes(usize::try_from(bytes).unwrap_or(0) + (4 << 10));
-    let mut value = Vec::new();
-    let mut sync = Sync::No;
-    let (mut task_count, mut entry_count) = (0, 0);
-    for writes in all {
-        task_count += 1;
-        entry_count += writes.entries.len() as u64;
-        if writes.must_sync {
-            sync = Sync::Yes;
-        }
-        add(shared, logs, last_indexes, writes, &mut batch, &mut value)?;
-    }
-    let batch_bytes = batch.size_in_bytes() as u64;
-    let clock = &shared.options.clock;
-    let before = clock.elapsed();
-    match sync {
-        Sync::Yes => shared.syncs.sync(&shared.databases, batch)?,
-        Sync::No => shared.databases.write(batch, sync)?,
-    }
-    let (metrics, took) = (&shared.metrics, clock.elapsed().saturating_sub(before));
-    if SLOW_WRITE <= took {
-        tracing::debug!(?took, batch_bytes, "slow log write");
-    }
-    match sync {
-        Sync::Yes => metrics.sync_micros.observe_duration(took),
-        Sync::No => metrics.unsynced_batches.increment(),
-    }
-    metrics.batch_tasks.observe(task_count);
-    metrics.entries.add(entry_count);
-    metrics.written_bytes.add(batch_bytes);
-    Ok(())
-}
-
-fn add(
-    shared: &Shared,
-    logs: &OpenLogs,
-    last_indexes: &mut LastIndexes,
-    writes: &Writes,
-    batch: &mut WriteBatch,
-    value: &mut Vec<u8>,
-) -> Result<(), StoreError> {
-    let Writes { group, install, hard_state, entries, .. } = writes;
-    let group = *group;
-    let (log, meta) = (shared.databases.log(), shared.databases.meta());
-    if let Some(checkpoint) = install {
-        replace(shared, logs, last_indexes, group, checkpoint, batch)?;
-    }
-    if let Some(state) = hard_state {
-        batch.put_cf(meta, keys::hard_state::key(group), keys::hard_state::encode(state));
-    }
-    let Some(last_new) = entries.last() else { return Ok(()) };
-    let mut stale = last_new.index;
-    let last = last_indexes.last(shared, group)?;
-    while stale < last {
-        stale = stale.next();
-        batch.delete_cf(log, keys::log::encode(group, stale));
-    }
-    for entry in entries {
-        entry::encode(group, entry, value);
-        batch.put_cf(log, keys::log::encode(group, entry.index), &*value);
-    }
-    last_indexes.last.insert(group, last_new.index);
-    Ok(())
-}
-
-/// Replaces the group's stored state with a checkpoint from its leader and, for a partition, the
-/// segments staged for that checkpoint.
-fn replace(
-    shared: &Shared,
-    logs: &OpenLogs,
-    last_indexes: &mut LastIndexes,
-    group: GroupId,
-    checkpoint: &Checkpoint,
-    batch: &mut WriteBatch,
-) -> Result<(), StoreError> {
-    let mut row = shared.replica_row(group)?;
-    let prepared = install::add(shared, logs, group, checkpoint.position, &mut row, batch)?;
-    let digest = match prepared.filter(|digest| *digest == checkpoints::digest(checkpoint)) {
-        Some(digest) => digest,
-        None => checkpoints::write(shared, group, checkpoint)?,
-    };
-    row.members.clone_from(&checkpoint.members);
-    row.truncated = checkpoint.position;
-    row.checkpoint = Some(digest);
-    let mut rows = shared.databases.log_rows(group, Index(0));
-    while let Some((key, _)) = rows.next()? {
-        batch.delete_cf(shared.databases.log(), key);
-    }
-    let meta = shared.databases.meta();
-    batch.put_cf(meta, keys::replica::key(group), keys::replica::encode(&row));
-    last_indexes.last.insert(group, Index(0));
-    Ok(())
 }
 
 impl fmt::Debug for WriteTask {

@@ -22,6 +22,10 @@ impl Plugs {
         Plug(Arc::clone(self))
     }
 
+    pub(crate) fn has_any(&self) -> bool {
+        *self.count.lock() != 0
+    }
+
     /// Blocks until there is no plug, or for `limit`.
     pub(crate) fn wait(&self, limit: Duration) {
         let mut count = self.count.lock();

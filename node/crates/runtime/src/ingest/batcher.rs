@@ -6,7 +6,7 @@
 //! result: a validation error goes only to its sender, and an ack holds the offsets of its own
 //! rows.
 //!
-//! Invariants: a driver task runs whenever an append is waiting, and the appends of one batcher
+//! Invariants: a driver runs whenever an append is waiting, and the appends of one batcher
 //! reach a partition in arrival order. Appends with a producer sequence bypass the batcher, because
 //! a sequence identifies exactly one batch.
 
@@ -21,6 +21,7 @@ use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::rows::{self, InvalidRows};
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tracing::Span;
@@ -85,7 +86,7 @@ struct Sender {
 /// The outcome of one partition's part: its offsets, if they are still known.
 type PartOffsets = Result<Option<(Offset, Offset)>, AppendError>;
 
-/// A task that appends batches until the queue is empty.
+/// Appends batches until the queue is empty.
 struct Driver {
     stream: Arc<ServedStream>,
     metrics: Arc<Metrics>,
@@ -93,14 +94,23 @@ struct Driver {
 }
 
 /// Queues an append in its stream's batcher. The result arrives on its reply channel.
-pub(super) fn join(stream: &Arc<ServedStream>, metrics: &Arc<Metrics>, small: SmallAppend) {
+///
+/// Returns a driver unless one is running. The caller must run that to its end, even if its own
+/// request is cancelled.
+#[must_use]
+pub(super) fn join(
+    stream: &Arc<ServedStream>,
+    metrics: &Arc<Metrics>,
+    small: SmallAppend,
+) -> Option<BoxFuture<'static, ()>> {
     let mut queue = stream.batcher.queue.lock();
     queue.waiting.push(small);
-    if !std::mem::replace(&mut queue.is_driven, true) {
-        let (stream, metrics) = (stream.clone(), metrics.clone());
-        // Use a separate task so that a cancelled request does not cancel the others.
-        tokio::spawn(Driver { stream, metrics, is_done: false }.run());
+    if std::mem::replace(&mut queue.is_driven, true) {
+        return None;
     }
+    let driver =
+        Driver { stream: Arc::clone(stream), metrics: Arc::clone(metrics), is_done: false };
+    Some(Box::pin(driver.run()))
 }
 
 impl AppendBatcher {

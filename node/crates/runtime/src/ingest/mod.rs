@@ -30,6 +30,7 @@ use alluvium_formats::layout::Layout;
 use alluvium_formats::rows;
 use alluvium_store::Store;
 use arrow::record_batch::RecordBatch;
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use self::batcher::SmallAppend;
@@ -40,6 +41,7 @@ use self::streams::ServedStream;
 use self::succession::Ticket;
 use crate::cluster::Cluster;
 use crate::error::AppendError;
+use crate::handoff::Handoff;
 use crate::partition::Permit;
 
 pub use self::batcher::{AppendBatcher, SMALL_BYTES_MAX, SmallRows};
@@ -227,12 +229,20 @@ impl Ingest {
         permit: OwnedSemaphorePermit,
     ) -> Result<AppendAck, AppendError> {
         let (reply, answer) = oneshot::channel();
-        batcher::join(
-            stream,
-            &self.metrics,
-            SmallAppend { rows, permit, reply, span: trace::current() },
-        );
-        answer.await.unwrap_or(Err(AppendError::InDoubt))
+        let is_statement = matches!(rows, SmallRows::Decoded(_));
+        let small = SmallAppend { rows, permit, reply, span: trace::current() };
+        let outcome = match batcher::join(stream, &self.metrics, small) {
+            // A statement is polled until it ends, so it can drive its batch and wake no thread.
+            Some(driver) if is_statement => {
+                Handoff::new(driver, &Handle::current()).until(answer).await
+            }
+            Some(driver) => {
+                tokio::spawn(driver);
+                answer.await
+            }
+            None => answer.await,
+        };
+        outcome.unwrap_or(Err(AppendError::InDoubt))
     }
 
     /// Splits a batch that has exactly the log schema of `stream` by partition.

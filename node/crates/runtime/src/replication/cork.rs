@@ -27,10 +27,22 @@ pub struct Cork {
     clock: Stopwatch,
 }
 
+/// The writes that some steps have queued.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Queued {
+    /// There are none.
+    #[default]
+    Nothing,
+    /// All are of sole voters, which have nothing else to do until they are synced.
+    OfSoleVoters,
+    /// Some are of a replica that must go on answering its peers meanwhile.
+    Replicated,
+}
+
 #[derive(Debug, Default)]
 struct Corked {
     sends: Vec<Envelope>,
-    has_written: bool,
+    queued: Queued,
 }
 
 impl Cork {
@@ -40,9 +52,9 @@ impl Cork {
         Cork { writer, outbox, corked, updates, clock: Stopwatch::start() }
     }
 
-    /// Holds a step's messages and notes whether it enqueued writes. Must be called on an arbiter.
-    pub fn hold(self: &Arc<Self>, sends: Vec<Envelope>, has_written: bool) {
-        if sends.is_empty() && !has_written {
+    /// Holds a step's messages and notes its writes. Must be called on an arbiter.
+    pub fn hold(self: &Arc<Self>, sends: Vec<Envelope>, queued: Queued) {
+        if sends.is_empty() && queued == Queued::Nothing {
             return;
         }
         let mut corked = self.corked.lock();
@@ -51,22 +63,25 @@ impl Cork {
             Corked::default()
         });
         corked.sends.extend(sends);
-        corked.has_written |= has_written;
+        corked.queued = corked.queued.max(queued);
     }
 
     async fn release(self: Arc<Self>) {
         // Actors woken by other threads are in a separate run queue, behind this task.
         tokio::task::yield_now().await;
-        let Corked { sends, has_written } = self.corked.lock().take().unwrap_or_default();
+        let Corked { sends, queued } = self.corked.lock().take().unwrap_or_default();
         let mut updates = self.updates.lock();
         let is_watched = !updates.is_empty();
         let sends = sends.into_iter().map(|envelope| (envelope.content(), envelope));
         self.outbox.send(updates.pass(sends, self.clock.elapsed()));
-        if has_written {
-            self.writer.wake();
-        }
         if !is_watched && !updates.is_empty() {
             actix::spawn(Arc::clone(&self).send_due_updates());
+        }
+        drop(updates);
+        match queued {
+            Queued::Nothing => {}
+            Queued::OfSoleVoters => self.writer.write_or_wake(),
+            Queued::Replicated => self.writer.wake(),
         }
     }
 

@@ -14,7 +14,7 @@ use alluvium_core::replica::{
 use alluvium_store::{LogWriter, SubmitError, WriteTask};
 use tracing::Span;
 
-use super::cork::Cork;
+use super::cork::{Cork, Queued};
 use crate::cluster::{Cluster, Outbox};
 
 /// Tells the owning actor that its writes are durable.
@@ -151,9 +151,15 @@ impl<M: Machine> ReplicaShell<M> {
             }
             None => drop(effects.held),
         }
-        let has_written = !self.backlog.is_empty();
+        let queued = if self.backlog.is_empty() {
+            Queued::Nothing
+        } else if self.replica.can_read_locally() {
+            Queued::OfSoleVoters
+        } else {
+            Queued::Replicated
+        };
         self.submit_backlog();
-        self.cork.hold(effects.sends, has_written);
+        self.cork.hold(effects.sends, queued);
         StepResult {
             applied: effects.applied,
             replies: effects.replies,

@@ -13,9 +13,9 @@ use alluvium_core::transaction::{
 };
 use tokio::sync::oneshot;
 
-use super::handoff::Handoff;
 use super::owners::{Called, RETRY_INTERVAL, join_all};
 use super::{CommitId, CommitStatus, Pieces, Transaction, TransactionError, Transactions};
+use crate::handoff::Handoff;
 use crate::peer::transact::{Request, Response};
 
 /// The time without progress after which the client is told that the outcome is unknown.

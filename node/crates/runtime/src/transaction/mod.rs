@@ -6,7 +6,6 @@
 //! | `locking` | waits for row locks and detects deadlocks |
 //! | `pieces` | routes and encodes the events of a commit |
 //! | `commit` | drives [`alluvium_core::transaction::Coordinator`] |
-//! | `handoff` | runs a short commit in its session's task |
 //! | `load` | stages more events than fit into memory, and commits them |
 //! | `deletions` | takes the catalog through a commit that deletes events of streams |
 //! | `backups` | lets a backup take turns with such commits |
@@ -19,7 +18,6 @@ mod backups;
 mod commit;
 mod deletions;
 mod error;
-mod handoff;
 mod load;
 mod locking;
 mod lookup;

@@ -14,7 +14,7 @@ use crate::directory::{self, RECOVERY_MARKER};
 use crate::error::StoreError;
 use crate::identity::Identity;
 use crate::replacement::Replacement;
-use crate::{files, keys, log_writer};
+use crate::{files, keys, log_batch};
 
 impl Store {
     /// Starts a recovery. No node starts on the directory until [`Store::finish_recovery`], and
@@ -62,7 +62,7 @@ impl Store {
             must_sync: true,
         };
         let _manifest = self.shared.manifest.lock();
-        log_writer::write_direct(&self.shared, &self.logs, &writes)?;
+        log_batch::write_direct(&self.shared, &self.logs, &writes)?;
         let mut row = self.shared.replica_row(group)?;
         row.members.clone_from(members);
         let (databases, mut batch) = (&self.shared.databases, WriteBatch::default());

@@ -10,7 +10,7 @@ use super::Store;
 use crate::error::StoreError;
 use crate::snapshot::{GroupSnapshot, SnapshotOffer, Staging, install, source};
 use crate::staged::Staged;
-use crate::{checkpoints, log_writer};
+use crate::{checkpoints, log_batch};
 
 impl Store {
     /// Takes a snapshot for a replica that is behind the start of this node's log. Reads the
@@ -67,7 +67,7 @@ impl Store {
         let writes = Writes { group, step: 0, install, hard_state, entries, must_sync: true };
         let shared = &self.shared;
         let _manifest = shared.manifest.lock();
-        log_writer::write_direct(shared, &self.logs, &writes)?;
+        log_batch::write_direct(shared, &self.logs, &writes)?;
         install::written(shared, group, checkpoint.position);
         Ok(())
     }

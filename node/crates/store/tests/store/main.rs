@@ -9,6 +9,7 @@ mod erasure;
 mod events;
 mod fixture;
 mod loads;
+mod lone_writes;
 mod merge;
 mod model;
 mod restart;

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 
 /// Work that moves to a task of its own if it is dropped unfinished.
-pub(super) struct Handoff<'a> {
+pub(crate) struct Handoff<'a> {
     work: Option<BoxFuture<'static, ()>>,
     runtime: &'a Handle,
 }
