@@ -7,6 +7,7 @@ import itertools
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from uuid import UUID
 
 import psycopg
 from federation import case
@@ -51,12 +52,17 @@ RANGES = [
     ("SELECT id FROM t WHERE a = %s", [(1,), (12,), (-1,)]),
 ]
 VIEW = ("SELECT share, kind AS k FROM flow WHERE id = %s", KEYS)
+GROUP = (
+    "SELECT n, token FROM fold WHERE id = %s AND token = %s",
+    [(id_, UUID(TOKEN + it)) for id_, it in [(1, "a"), (2, "b"), (1, "b"), (None, "a"), (2, "b")]],
+)
 OTHERS = [
     VIEW,
     ("INSERT INTO users (token) VALUES (%s) RETURNING id", [(TOKEN + it,) for it in "abbCdz"]),
     ("SELECT * FROM users WHERE token = %s", [(TOKEN + it,) for it in "acB0"]),
     ("INSERT INTO events VALUES (%s, %s)", [(1, TOKEN + "a"), (2, TOKEN + "b"), (2, TOKEN + "B")]),
     ("SELECT n FROM fold WHERE id = %s", KEYS),
+    GROUP,
 ]
 #: Similar statements that have none.
 PLANNED = [
@@ -195,6 +201,22 @@ class PointPlans(case.Case):
         )
         self.check(statements, has_plan=False)
 
+    def check_changes_of_a_fold(self):
+        self.define("GRANT SELECT ON fold TO ann")
+        self.sessions = self.connect("ann")
+        for change in [
+            f"INSERT INTO events VALUES (1, '{TOKEN}b')",
+            "DELETE FROM events WHERE id = 2",
+            "CREATE POLICY even ON fold TO ann USING (id % 2 = 0)",
+            "DROP POLICY even ON fold",
+            "ALTER STREAM events RENAME COLUMN id TO number",
+            "REVOKE SELECT ON fold FROM ann",
+        ]:
+            self.compare(*GROUP)
+            self.define(change)
+            self.compare(*GROUP)
+        self.check([GROUP], has_plan=False)
+
     def check_concurrent_upserts(self):
         def increment(node):
             with node.connect(options="-c search_path=fast") as session:
@@ -214,6 +236,7 @@ class PointPlans(case.Case):
         self.check(PLANNED, has_plan=False)
         self.check_schema_changes()
         self.check_access()
+        self.check_changes_of_a_fold()
         self.check_concurrent_upserts()
 
     def test_three_nodes(self):

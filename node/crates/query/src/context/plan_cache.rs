@@ -14,15 +14,16 @@ use std::sync::{Arc, Weak};
 use alluvium_core::meta::access::Access;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::schema::ColumnType;
-use alluvium_core::stream::Stream;
+use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::{View, ViewEntry};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_sql::settings::SessionSettings;
 use alluvium_sql::tree::{PlanTree, Tree};
-use alluvium_views::fold::{Groups, Selection};
+use alluvium_views::fold::{Groups, Keys, Selection};
 use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::source_as_provider;
 use datafusion::error::Result;
@@ -32,6 +33,7 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::execution_plan::reset_plan_states;
 use datafusion::physical_plan::{ExecutionPlan, execute_stream};
 use datafusion::prelude::SessionConfig;
+use futures::FutureExt;
 use parking_lot::Mutex;
 
 use super::frontier::Physical;
@@ -42,7 +44,7 @@ use super::result::QueryResult;
 use super::result::{ResultShape, StatementDescription};
 use super::{Context, Pinned, Planning, staging};
 use crate::foreign;
-use crate::host::{Freshness, quarantine_notice};
+use crate::host::{Freshness, ViewRead, quarantine_notice};
 use crate::output;
 use crate::views::compile::ReferencedView;
 use crate::views::fold::groups::GroupsTable;
@@ -283,6 +285,33 @@ impl<T> PlanCache<T> {
     }
 }
 
+impl CachedPlan {
+    /// Binds the values of a generic plan, unless one might not be compared verbatim.
+    pub(crate) fn bind(self: &Arc<Self>, parameters: &[Parameter]) -> Option<CacheHit> {
+        let (wanted, selection) = self.lookup.as_ref()?.look_for(&self.selection, parameters)?;
+        Some(CacheHit { cached: Arc::clone(self), selection, wanted: Some(wanted) })
+    }
+
+    /// Returns true if no companion can come to serve the query better.
+    pub(crate) fn is_final(&self) -> bool {
+        self.computed.is_empty()
+    }
+
+    fn result(
+        &self,
+        context: &Context,
+        (schema, batches): (SchemaRef, output::BatchStream),
+        frontier: Frontier,
+        quarantined: u64,
+    ) -> QueryResult {
+        let as_of = vec![(self.stream.clone(), frontier)];
+        let mut notices =
+            Vec::from_iter(quarantine_notice(&self.view.definition.name, quarantined));
+        notices.extend(staging::view_notice(context, &self.view, &[]));
+        QueryResult { schema, batches, as_of, tag: self.tag, notices }
+    }
+}
+
 impl Context {
     /// Runs a query from the cache. Returns `None` on a cache miss.
     pub(crate) async fn run_cached(
@@ -290,27 +319,20 @@ impl Context {
         query: &CacheableQuery,
         freshness: &Freshness,
     ) -> Result<Option<QueryResult>, SqlError> {
-        let (catalog, _) = self.host.catalogs();
-        let Some(CacheHit { cached, selection, wanted }) = self.cached(query) else {
-            return Ok(None);
-        };
-        if cached.computed.iter().any(|it| self.has_built_companion(it.view.id)) {
-            return Ok(None);
-        }
-        let streams = cached.view.definition.folds.as_slice();
-        let read = self.host.read_view(&cached.view, freshness, &selection).await;
-        if self.outdated(&catalog, streams).await?.is_some() {
-            return Ok(None);
-        }
-        let read = read?;
-        self.request_companions(&cached.computed, read.groups.row_estimate());
-        let (schema, batches) = match few_rows(&cached.plan, &read.groups, wanted.as_ref()) {
-            Some(rows) => {
-                self.host.count_point_statement();
-                let schema = output::plain_schema(&cached.plan.schema());
-                let rows = output::plain_batch(&schema, rows?)?;
-                (schema, output::ready(Vec::from_iter((rows.num_rows() != 0).then_some(rows))))
-            }
+        let Some(hit) = self.cached(query) else { return Ok(None) };
+        self.run_hit(hit, freshness).await
+    }
+
+    /// Runs a cached plan. Returns `None` if it is outdated.
+    pub(crate) async fn run_hit(
+        &self,
+        hit: CacheHit,
+        freshness: &Freshness,
+    ) -> Result<Option<QueryResult>, SqlError> {
+        let Some(read) = self.read_hit(&hit, freshness).await? else { return Ok(None) };
+        let CacheHit { cached, wanted, .. } = hit;
+        let output = match few_rows(&cached.plan, &read.groups, wanted.as_ref()) {
+            Some(rows) => self.ready_output(&cached, rows?)?,
             None => {
                 let rows = GroupRows(BTreeMap::from([(cached.view.id, read.groups)]));
                 let plan = reset_plan_states(Arc::clone(&cached.plan))?;
@@ -321,24 +343,72 @@ impl Context {
                 output::plain_stream(execute_stream(plan, context(config, self.runtime()).into())?)
             }
         };
-        let as_of = vec![(cached.stream.clone(), read.frontier)];
-        let mut notices =
-            Vec::from_iter(quarantine_notice(&cached.view.definition.name, read.quarantined));
-        notices.extend(staging::view_notice(self, &cached.view, &[]));
-        Ok(Some(QueryResult { schema, batches, as_of, tag: cached.tag, notices }))
+        Ok(Some(cached.result(self, output, read.frontier, read.quarantined)))
+    }
+
+    /// Like [`Context::run_hit`], for one group that can be read without a wait or a request.
+    /// Returns `None` in any other case, and after an error.
+    pub(crate) fn try_run_hit(&self, hit: &CacheHit) -> Option<QueryResult> {
+        let CacheHit { cached, selection, wanted } = hit;
+        if !matches!(selection.keys(), Keys::These(keys) if keys.len() == 1) {
+            return None;
+        }
+        self.host.local_cut(self.host.catalog().get(&cached.stream)?)?;
+        let read = self.read_hit(hit, &Freshness::Linearizable).now_or_never()?.ok()??;
+        let rows = few_rows(&cached.plan, &read.groups, wanted.as_ref())?.ok()?;
+        Some(cached.result(
+            self,
+            self.ready_output(cached, rows).ok()?,
+            read.frontier,
+            read.quarantined,
+        ))
+    }
+
+    /// Reads the groups of a cached plan, unless that is outdated.
+    async fn read_hit(
+        &self,
+        CacheHit { cached, selection, .. }: &CacheHit,
+        freshness: &Freshness,
+    ) -> Result<Option<ViewRead>, SqlError> {
+        let catalog = self.host.catalog();
+        if cached.computed.iter().any(|it| self.has_built_companion(it.view.id)) {
+            return Ok(None);
+        }
+        let streams = cached.view.definition.folds.as_slice();
+        let read = self.host.read_view(&cached.view, freshness, selection).await;
+        if self.outdated(&catalog, streams).await?.is_some() {
+            return Ok(None);
+        }
+        let read = read?;
+        self.request_companions(&cached.computed, read.groups.row_estimate());
+        Ok(Some(read))
+    }
+
+    /// Returns the output of a lookup that was evaluated without an execution.
+    fn ready_output(
+        &self,
+        cached: &CachedPlan,
+        rows: RecordBatch,
+    ) -> Result<(SchemaRef, output::BatchStream), SqlError> {
+        let schema = output::plain_schema(&cached.plan.schema());
+        let rows = output::plain_batch(&schema, rows)?;
+        self.host.count_point_statement();
+        Ok((schema, output::ready(Vec::from_iter((rows.num_rows() != 0).then_some(rows)))))
+    }
+
+    /// Returns the generic plan of a lookup, if the cache has one.
+    pub(crate) fn cached_lookup(&self, query: &CacheableQuery) -> Option<Arc<CachedPlan>> {
+        let query = query.parameterized().filter(|query| !query.parameters.is_empty())?;
+        let cached = self.plans.get(query.key_of_types(), &self.catalog_version())?;
+        cached.lookup.is_some().then_some(cached)
     }
 
     pub(crate) fn cached(&self, query: &CacheableQuery) -> Option<CacheHit> {
-        let version = self.catalog_version();
-        if let Some(query) = query.parameterized()
-            && !query.parameters.is_empty()
-            && let Some(cached) = self.plans.get(query.key_of_types(), &version)
-            && let Some(lookup) = &cached.lookup
-            && let Some((wanted, selection)) = lookup.look_for(&cached.selection, &query.parameters)
-        {
-            return Some(CacheHit { cached, selection, wanted: Some(wanted) });
+        let generic = self.cached_lookup(query).zip(query.parameterized());
+        if let Some(hit) = generic.and_then(|(cached, query)| cached.bind(&query.parameters)) {
+            return Some(hit);
         }
-        let cached = self.plans.get(&query.key_of_values(), &version)?;
+        let cached = self.plans.get(&query.key_of_values(), &self.catalog_version())?;
         let selection = cached.selection.clone();
         Some(CacheHit { cached, selection, wanted: None })
     }

@@ -132,7 +132,7 @@ impl Engine {
         self.inner.run(sql, parameters, freshness, prepared)
     }
 
-    /// Runs a prepared, linearizable `SELECT` by primary key outside a transaction, if that needs
+    /// Runs a prepared, linearizable `SELECT` by a whole key outside a transaction, if that needs
     /// no wait. The result has at most one row, which is computed already.
     #[must_use]
     pub fn try_read(

@@ -25,7 +25,7 @@ use self::range::RangeTemplate;
 use self::syntax::PlainQuery;
 use self::table::TableTemplate;
 use super::Context;
-use super::plan_cache::{CacheableQuery, CatalogVersion, Key};
+use super::plan_cache::{CacheableQuery, CachedPlan, CatalogVersion, Key};
 use super::prepared_insert::InsertTemplate;
 
 /// A statement, for the parameter types that it was built with.
@@ -33,6 +33,8 @@ use super::prepared_insert::InsertTemplate;
 pub(crate) enum PointPlan {
     Table(Arc<TableTemplate>),
     Range(Box<RangeTemplate>),
+    /// A lookup in a fold.
+    Groups(Arc<CachedPlan>),
     /// An `INSERT` into a stream.
     Append(Box<InsertTemplate>),
     /// The statement has no point plan.
@@ -59,6 +61,9 @@ pub struct Execution<'a> {
 impl PointPlan {
     /// Returns the plan of a statement whose result had `schema`, if it has one.
     pub fn of(context: &Context, query: &CacheableQuery, schema: &SchemaRef) -> Option<PointPlan> {
+        if let Some(cached) = context.cached_lookup(query).filter(|cached| cached.is_final()) {
+            return Some(PointPlan::Groups(cached));
+        }
         let parameters = query.parameters();
         let template = match context.parse(query.sql(), Placeholders::Typed(&[])).ok()? {
             Statement::Read(read) => {

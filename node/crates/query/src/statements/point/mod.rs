@@ -54,6 +54,10 @@ impl<'a> Candidate<'a> {
             PointPlan::Table(template) => {
                 Bound::new(template, parameters).run(context, freshness).await?
             }
+            PointPlan::Groups(cached) => {
+                let Some(hit) = cached.bind(parameters) else { return Ok(None) };
+                return Box::pin(context.run_hit(hit, freshness)).await;
+            }
             PointPlan::Append(template) => Box::pin(template.append(context, parameters)).await?,
             PointPlan::Range(template) if matches!(freshness, Freshness::Linearizable) => {
                 Box::pin(template.run(context, parameters, &self.version)).await?
@@ -104,22 +108,29 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// Runs a prepared `SELECT` by primary key outside a transaction, if that needs no wait. The caller
-/// and the settings of `context` play no part.
+/// Runs a prepared `SELECT` by the key of a table or a fold outside a transaction, if that needs no
+/// wait. The caller and the settings of `context` play no part.
 pub(crate) fn try_read(
     context: &Context,
     prepared: &PreparedPlan,
     execution: Execution<'_>,
 ) -> Option<QueryResult> {
     let (version, plan) = prepared.get(execution)?;
-    let PointPlan::Table(template) = plan.as_ref() else { return None };
-    let Action::Select(key, limit) = &template.action else { return None };
-    limit.bind(execution.parameters)?;
     if !version.is_same(&context.catalog_version_for(execution.caller)) {
         return None;
     }
-    let mut result = Bound::new(template, execution.parameters).try_select(context, key)?;
-    result.notices = context.host.source_notices(&[&template.table.definition.name]);
-    context.host.count_point_statement();
+    let mut result = match plan.as_ref() {
+        PointPlan::Table(template) => {
+            let Action::Select(key, limit) = &template.action else { return None };
+            limit.bind(execution.parameters)?;
+            let result = Bound::new(template, execution.parameters).try_select(context, key)?;
+            context.host.count_point_statement();
+            result
+        }
+        PointPlan::Groups(cached) => context.try_run_hit(&cached.bind(execution.parameters)?)?,
+        PointPlan::Range(_) | PointPlan::Append(_) | PointPlan::General => return None,
+    };
+    let read = Vec::from_iter(result.as_of.iter().map(|(name, _)| name.as_str()));
+    result.notices.extend(context.host.source_notices(&read));
     Some(result)
 }
