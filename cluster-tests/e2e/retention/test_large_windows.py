@@ -84,10 +84,13 @@ class LargeWindows(unittest.TestCase):
 
     def test_computed_values_are_far_larger_than_their_rows(self) -> None:
         long = "repeat('x', 12000) || id % 10"
+        letters = "string_to_array(repeat('x', 2000) || id % 10, NULL)"
         queries = [
             f"SELECT id, length(max({long}) OVER (ORDER BY id / 20000)) AS n FROM visits",
             f"SELECT id, count({long}) OVER (ORDER BY id ROWS 12000 PRECEDING) AS n FROM visits",
             f"SELECT sum(length(body)) / 10 AS n FROM (SELECT DISTINCT {long} AS body FROM visits)",
+            f"SELECT id, length({long}) AS n FROM visits WHERE cardinality({letters}) > 0",
+            f"SELECT id, cardinality({letters}) + 10000 AS n FROM visits",
         ]
         for query in queries:
             with self.subTest(query), Node(f"--memory-bytes={BUDGET_MB}MB") as node:

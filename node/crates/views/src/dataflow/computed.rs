@@ -9,8 +9,11 @@ use super::changes::{conform, take_all};
 use crate::fold::Evaluate;
 
 /// The number of rows from which an estimate is worth its time, and the number that it evaluates.
-const ESTIMATED_ROWS_MIN: usize = 512;
+const ESTIMATED_ROWS_MIN: usize = 128;
 const SAMPLE_ROWS: usize = 16;
+
+/// The levels of operands that count. Each level evaluates all those below it again.
+const DEPTH_MAX: usize = 6;
 
 /// Estimates the memory of the values of some expressions on all rows. It is zero for a few rows,
 /// and an expression that fails on the sample does not count.
@@ -28,8 +31,17 @@ pub(super) fn estimated_bytes<'a>(
     let Ok(sample) = columns.and_then(|it| conform(rows.schema_ref(), it, SAMPLE_ROWS)) else {
         return 0;
     };
-    let values = computed.filter_map(|expression| expression.evaluate(&sample).ok());
-    values.map(|values| value_bytes(&values)).sum::<usize>().saturating_mul(stride)
+    computed.map(|it| largest_bytes(it, &sample, 0)).sum::<usize>().saturating_mul(stride)
+}
+
+/// Returns the memory of the values of an expression, or of an operand whose values are larger.
+fn largest_bytes(expression: &dyn Evaluate, rows: &RecordBatch, depth: usize) -> usize {
+    if expression.is_trivial() || depth == DEPTH_MAX {
+        return 0;
+    }
+    let own = expression.evaluate(rows).map_or(0, |values| value_bytes(&values));
+    let operands = expression.operands().into_iter();
+    operands.map(|operand| largest_bytes(&*operand, rows, depth + 1)).fold(own, usize::max)
 }
 
 /// Returns the memory that the values of an array take.

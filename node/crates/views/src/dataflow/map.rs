@@ -20,6 +20,7 @@ pub(super) fn filter(
     input: &Changes,
     context: &mut Context<'_>,
 ) -> Result<Changes, StepError> {
+    context.check(estimated_bytes([&**condition].into_iter(), &input.rows))?;
     let kept = passing(condition.as_ref(), input, context);
     Ok(if kept.len() == input.len() { input.clone() } else { input.take(&kept)? })
 }

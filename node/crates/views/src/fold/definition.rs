@@ -28,6 +28,11 @@ pub trait Evaluate: Send + Sync + Debug {
         false
     }
 
+    /// Returns the operands that [`Evaluate::evaluate`] computes for all rows.
+    fn operands(&self) -> Vec<Box<dyn Evaluate>> {
+        Vec::new()
+    }
+
     /// Returns true if the expression is known to read the input column with this index.
     fn reads(&self, column: usize) -> bool {
         let _ = column;

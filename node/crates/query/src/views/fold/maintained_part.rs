@@ -109,6 +109,13 @@ impl Evaluate for Physical {
         self.0.is::<expressions::Column>() || self.0.is::<expressions::Literal>()
     }
 
+    fn operands(&self) -> Vec<Box<dyn Evaluate>> {
+        // The branches of a `CASE` are computed only for some rows.
+        let operands =
+            self.0.children().into_iter().filter(|_| !self.0.is::<expressions::CaseExpr>());
+        operands.map(|operand| Box::new(Physical(Arc::clone(operand))) as _).collect()
+    }
+
     fn reads(&self, column: usize) -> bool {
         collect_columns(&self.0).iter().any(|read| read.index() == column)
     }
