@@ -62,7 +62,6 @@ OTHERS = [
     ("SELECT * FROM users WHERE token = %s", [(TOKEN + it,) for it in "acB0"]),
     ("INSERT INTO events VALUES (%s, %s)", [(1, TOKEN + "a"), (2, TOKEN + "b"), (2, TOKEN + "B")]),
     ("SELECT n FROM fold WHERE id = %s", KEYS),
-    GROUP,
 ]
 #: Similar statements that have none.
 PLANNED = [
@@ -204,6 +203,7 @@ class PointPlans(case.Case):
     def check_changes_of_a_fold(self):
         self.define("GRANT SELECT ON fold TO ann")
         self.sessions = self.connect("ann")
+        self.check([GROUP])
         for change in [
             f"INSERT INTO events VALUES (1, '{TOKEN}b')",
             "DELETE FROM events WHERE id = 2",
