@@ -290,6 +290,7 @@ impl RemoteRows {
                 order = 0;
             }
             let schema = Arc::clone(self.of.plan.graph.output.schema());
+            let response = response.map_err(SqlError::under_lease);
             each.push(response.map(move |bytes| decode_rows(bytes?, &schema)).boxed());
         }
         // One shard has given up the index, and all must have the same order.

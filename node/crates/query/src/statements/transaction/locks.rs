@@ -98,6 +98,21 @@ pub(crate) async fn committed_rows(
     keys: &Keys,
     freshness: &Freshness,
 ) -> Result<(RecordBatch, Frontier), SqlError> {
+    // A write is not planned again if a node fails during its read, so the read is repeated.
+    match read_committed(context, table, keys, freshness).await {
+        Err(error) if error.is_lost_lease() => {
+            Box::pin(read_committed(context, table, keys, freshness)).await
+        }
+        outcome => outcome,
+    }
+}
+
+async fn read_committed(
+    context: &Context,
+    table: &Arc<Stream>,
+    keys: &Keys,
+    freshness: &Freshness,
+) -> Result<(RecordBatch, Frontier), SqlError> {
     let plan = context.table_plan(table)?;
     if let Some(found) = Box::pin(keyed_rows::read(context, &plan, keys, freshness)).await? {
         return Ok(found);
