@@ -43,11 +43,14 @@ const BATCH_BYTES_MAX: u64 = 4 << 20;
 /// The longest that a batch waits for [plugs](Plug): about the time of the sync that it may save.
 const PLUGGED_MAX: Duration = Duration::from_micros(500);
 
-/// A caller writes a task of up to this size itself, if that follows this many batches of one task
-/// which took less than this time. The two thread switches that it saves matter only beside a quick
-/// sync, and a writer with several tasks at a time is better left to gather them.
+/// The largest task that a caller writes itself.
 const LONE_BYTES_MAX: u64 = 16 << 10;
+
+/// A caller writes only after this many quick batches in a row that had one task each. With more
+/// tasks, the thread is better, because it lets them share a sync.
 const LONE_BATCHES_MIN: u32 = 4;
+
+/// The time below which a batch is quick. Saving two thread switches matters only then.
 const LONE_WRITE_MAX: Duration = Duration::from_millis(1);
 
 /// A replica's writes, with a callback to run once they are durable.

@@ -4,7 +4,8 @@
 //! need no check. It is valid for one caller, one set of settings and one version of the catalog.
 //!
 //! `table` recognizes the statements that name a whole primary key, and `range` the queries of a
-//! short range of stored rows, which `range_read` reads. [`crate::statements::point`] runs both.
+//! short range of stored rows, which `range_read` reads. A lookup in a fold keeps its cached plan.
+//! [`crate::statements::point`] runs them all.
 
 pub(crate) mod range;
 mod range_read;
