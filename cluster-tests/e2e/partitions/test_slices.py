@@ -64,6 +64,22 @@ class Reads(Case):
         for node in [self.nodes[2], self.restored()]:
             self.assertEqual(node.sql(noted), [(50, "some"), (51, "none")])
 
+    def test_writes_through_a_node_without_a_replica_outlast_a_frozen_owner(self):
+        self.start(5)
+        self.sql("CREATE STREAM s (n INT) PARTITION BY (n) WITH (partitions = 10)")
+        self.create_accounts(100, "partitions = 10")
+        writes = [
+            "INSERT INTO s SELECT * FROM range(100)",
+            "UPDATE accounts SET balance = balance + 1",
+        ]
+        for write, asked, frozen in zip(writes, self.nodes[1:3], self.nodes[3:], strict=True):
+            until_redundant(self.nodes)
+            asked.sql(write)
+            with frozen.frozen():
+                asked.sql(write)
+        self.assertEqual(self.sql("SELECT count(*) FROM s"), [(200,)])
+        self.assertEqual(self.sql(TOTAL), [(100, 200)])
+
     def test_a_repeated_lookup_needs_only_the_node_that_has_the_row(self):
         self.start(3)
         self.create_accounts(30, "partitions = 3, replicas = 1")
