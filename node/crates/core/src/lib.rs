@@ -38,6 +38,7 @@ pub mod ids;
 pub mod index;
 pub mod invariant;
 pub mod lineage;
+pub mod merging;
 pub mod meta;
 pub mod names;
 pub mod partition;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use alluvium_core::merging::merge;
 use alluvium_views::dataflow::{StorageError, Stored, Visit, Writes};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::merging::merge;
 use crate::store::StateStore;
 
 /// The memory that an entry takes beyond its key and value.

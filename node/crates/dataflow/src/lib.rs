@@ -13,7 +13,7 @@
 //! 1. [`plan`] and [`pins`]: the inputs. [`copies`] holds this node's copies until their `removal`.
 //! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
 //!    events that [`ranges`] chooses, and `state` writes the steps, in a backlog through
-//!    [`write_behind`] (with `merging`). [`step_size`] keeps them within their memory, and
+//!    [`write_behind`]. [`step_size`] keeps them within their memory, and
 //!    [`permits`] admits them. `added_columns` keeps the state of a table
 //!    through `ADD COLUMN`, and `hot` keeps what steps use in memory. [`temporal`] orders the steps
 //!    of a temporal join, and `loads` (with `load_ends`) gives it the commit time of a large
@@ -73,7 +73,6 @@ mod lender;
 mod load_ends;
 mod loads;
 pub mod maintainer;
-mod merging;
 mod offers;
 pub mod permits;
 pub mod pins;

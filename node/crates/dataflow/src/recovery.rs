@@ -145,7 +145,7 @@ fn delete_rescued(state: &mut State, tables: Frontiers) -> Result<(), SqlError> 
         let mut slices = Rescued::new(table, frontier).entries();
         while let Some(entries) = slices.read(&*state.store).map_err(SqlError::unavailable)? {
             let deletes = entries.into_iter().map(|(key, _)| key).collect();
-            state.amend(|_, _| Ok(Writes { puts: Vec::new(), deletes }))?;
+            state.amend(|_, _| Ok(Writes { deletes, ..Writes::default() }))?;
         }
         state.amend(|_, progress| {
             progress.diverged.insert(table, Frontier::default());

@@ -11,11 +11,11 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
+use alluvium_core::merging::{Change, merge};
 use alluvium_views::dataflow::{Scan, StorageError, Stored, Visit, Writes};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::merging::{Change, merge};
 use crate::permits::StepPermit;
 use crate::store::StateStore;
 
@@ -112,7 +112,7 @@ impl WriteBehind {
 
 impl PendingWrite {
     fn change(&self, number: usize) -> Change<'_> {
-        let Writes { puts, deletes } = &*self.writes;
+        let Writes { puts, deletes, .. } = &*self.writes;
         match puts.get(number) {
             Some((key, value)) => (key, Some(value)),
             None => (&deletes[number - puts.len()], None),

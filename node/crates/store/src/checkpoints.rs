@@ -22,7 +22,7 @@ pub(crate) fn write(
     let mut batch = WriteBatch::default();
     batch.put(keys::checkpoint::encode(group, checkpoint.position.index), &checkpoint.state);
     shared.databases.write_state(batch)?;
-    shared.databases.flush_state()?;
+    shared.flush_state()?;
     Ok(digest(checkpoint))
 }
 

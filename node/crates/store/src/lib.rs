@@ -80,6 +80,7 @@ mod view_check;
 mod view_partition;
 mod views;
 mod volume;
+mod write_buffer;
 
 // Linked for the RocksDB archive that it carries.
 

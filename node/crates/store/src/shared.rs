@@ -24,6 +24,7 @@ use crate::removal::Remover;
 use crate::staged::StagedSnapshots;
 use crate::syncs::SyncCounter;
 use crate::view_partition::ViewPartitionId;
+use crate::write_buffer::WriteBuffer;
 
 /// The databases and bookkeeping of an open store, which closes when the last reference is dropped.
 pub(crate) struct Shared {
@@ -63,12 +64,24 @@ pub(crate) struct ViewWrites {
     /// The checksums of the first bytes of those keys.
     pub(crate) long_key_heads: Mutex<BTreeSet<u32>>,
     pub(crate) snapshots: OpenSnapshots,
+    pub(crate) buffer: WriteBuffer,
 }
 
 /// A closure that the manifest thread runs for another thread.
 pub(crate) type ManifestWork = Box<dyn FnOnce(&Shared) + Send>;
 
 impl Shared {
+    /// Moves the buffered writes of all views into the state database.
+    pub(crate) fn drain_views(&self) -> Result<(), StoreError> {
+        self.views.buffer.drain(|batch| self.databases.write_state(batch))
+    }
+
+    /// Makes everything durable that was written to the state database or its buffer.
+    pub(crate) fn flush_state(&self) -> Result<(), StoreError> {
+        self.drain_views()?;
+        self.databases.flush_state()
+    }
+
     pub(crate) fn open(dir: &Path, options: StoreOptions) -> Result<Shared, StoreError> {
         let lock = DirectoryLock::acquire(dir)?;
         crate::identity::check_format(dir)?;

@@ -1,7 +1,8 @@
 //! Stores the state of materialized views. For each partition, a view has a progress row, its
 //! aggregation groups, the distinct values of large groups, and the events that it quarantined.
 //!
-//! Start with [`ViewStates`]. [`transfer`] copies state between nodes.
+//! Start with [`ViewStates`]. [`transfer`] copies state between nodes, and [`buffered`] keeps the
+//! writes of dataflows in memory for a while.
 //!
 //! This module handles keys, checksums and atomicity. Rows and group values are opaque bytes that
 //! the fold defines. Everything is in the single column family of the state database, so it becomes
@@ -10,6 +11,7 @@
 //! Invariants: a checkpoint is atomic, even across a crash; a crash preserves a prefix of the
 //! checkpoints; a value is returned only unchanged and under the key that it was written with.
 
+mod buffered;
 mod cursor;
 mod large_entries;
 mod long_keys;
@@ -18,6 +20,7 @@ mod snapshot;
 mod sorted_keys;
 mod transfer;
 
+use std::cmp::Ordering::{Greater, Less};
 use std::collections::VecDeque;
 use std::fmt;
 use std::ops::ControlFlow;
@@ -26,13 +29,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use alluvium_core::ids::{Offset, ViewId};
+use alluvium_core::merging::merge;
 use rocksdb::WriteBatch;
 
-use self::snapshot::OwnedSnapshot;
+use self::snapshot::ViewSnapshot;
+use crate::databases::Rows;
 use crate::error::StoreError;
 use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
 use crate::shared::Shared;
 use crate::view_partition::{QuarantinedEvent, ViewPartitionId};
+use crate::write_buffer::add_groups;
 
 pub use cursor::GroupCursor;
 pub use rows::ViewContents;
@@ -87,7 +93,7 @@ pub type VisitGroup<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 #[derive(Clone)]
 pub struct ViewStates {
     shared: Arc<Shared>,
-    snapshot: Option<Arc<OwnedSnapshot>>,
+    snapshot: Option<Arc<ViewSnapshot>>,
 }
 
 impl ViewStates {
@@ -101,6 +107,9 @@ impl ViewStates {
     /// # Errors
     /// [`StoreError::CorruptView`] if the row is corrupt.
     pub fn row(&self, id: ViewPartitionId) -> Result<Option<Vec<u8>>, StoreError> {
+        if let Some(overlay) = self.overlay(id) {
+            return Ok(Some(overlay.row.to_vec()));
+        }
         checked_row(
             id,
             self.shared.databases.get_state_with(&view_row::key(id), &self.read_options()),
@@ -135,6 +144,9 @@ impl ViewStates {
         checkpoint: ViewCheckpoint<'_>,
         row: &[u8],
     ) -> Result<(), StoreError> {
+        if self.overlay(id).is_some() {
+            self.shared.drain_views()?;
+        }
         let mut batch = WriteBatch::with_capacity_bytes(batch_bytes(&checkpoint) + row.len());
         let deleted = [
             (view_group::TAG, checkpoint.delete_ranges),
@@ -150,22 +162,12 @@ impl ViewStates {
         }
         // The memtable inserts a key fastest just after the previous one. The sort is stable, so a
         // group that is both deleted and put stays.
-        let deletes = checkpoint.deletes.iter().map(|group| (group, None));
-        let puts = checkpoint.puts.iter().map(|(group, state)| (group, Some(state)));
+        let deletes = checkpoint.deletes.iter().map(|group| (&group[..], None));
+        let puts = checkpoint.puts.iter().map(|(group, state)| (&group[..], Some(&state[..])));
         let mut changes = Vec::from_iter(deletes.chain(puts));
         changes.sort_by_key(|(group, _)| *group);
-        let mut key = view_group::key(id, &[]);
+        add_groups(id, changes.into_iter(), &mut batch);
         let mut value = Vec::new();
-        for (group, state) in changes {
-            key.truncate(keys::VIEW_KEY_BYTES);
-            key.extend_from_slice(group);
-            let Some(state) = state else {
-                batch.delete(&key);
-                continue;
-            };
-            view_group::encode(&key, state, &mut value);
-            batch.put(&key, &value);
-        }
         for distinct in checkpoint.values {
             let key = view_value::key(id, distinct);
             view_group::encode(&key, &[], &mut value);
@@ -188,6 +190,15 @@ impl ViewStates {
     /// # Errors
     /// [`StoreError::CorruptView`] with the first key whose value is corrupt.
     pub fn get(
+        &self,
+        id: ViewPartitionId,
+        groups: &[&[u8]],
+    ) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
+        self.get_over(id, groups, |groups| self.get_stored(id, groups))
+    }
+
+    /// Like [`ViewStates::get`], without the buffered writes.
+    fn get_stored(
         &self,
         id: ViewPartitionId,
         groups: &[&[u8]],
@@ -240,8 +251,9 @@ impl ViewStates {
         if after <= first {
             return Ok(());
         }
-        let mut rows = self.shared.databases.state_rows_with(&first, &after, self.read_options());
-        loop {
+        let open = || self.shared.databases.state_rows_with(&first, &after, self.read_options());
+        let (overlay, mut rows) = self.with_overlay(id, open);
+        let stored = |visit: &mut VisitGroup<'_>| loop {
             // Corruption that RocksDB reports is somewhere after the start of the range.
             let row = rows.previous().map_err(|error| error.of_view(id, GROUP, start))?;
             let Some((key, value)) = row else { return Ok(()) };
@@ -249,7 +261,9 @@ impl ViewStates {
             if visit(&key[keys::VIEW_KEY_BYTES..], state).is_break() {
                 return Ok(());
             }
-        }
+        };
+        let changes = overlay.iter().flat_map(|overlay| overlay.changes(start, end, Greater));
+        merge(changes, Greater, stored, visit)
     }
 
     /// Like [`ViewStates::scan`], for distinct values. Each is a key with an empty value.
@@ -278,19 +292,12 @@ impl ViewStates {
         if after <= first {
             return Ok(());
         }
-        let mut rows = self.shared.databases.state_rows_with(&first, &after, self.read_options());
-        let mut last = start.to_vec();
-        loop {
-            // Corruption that RocksDB reports is somewhere after the last group read.
-            let row = rows.next().map_err(|error| error.of_view(id, what, &last))?;
-            let Some((key, value)) = row else { return Ok(()) };
-            let state = checked_state(id, what, key, value)?;
-            let group = &key[keys::VIEW_KEY_BYTES..];
-            if visit(group, state).is_break() {
-                return Ok(());
-            }
-            last.clear();
-            last.extend_from_slice(group);
+        let open = || self.shared.databases.state_rows_with(&first, &after, self.read_options());
+        let (overlay, rows) = self.with_overlay(id, open);
+        let stored = |visit: &mut VisitGroup<'_>| visit_rows(id, what, rows, start, visit);
+        match overlay.filter(|_| tag == view_group::TAG) {
+            Some(overlay) => merge(overlay.changes(start, end, Less), Less, stored, visit),
+            None => stored(visit),
         }
     }
 
@@ -327,11 +334,13 @@ impl ViewStates {
     /// If the database cannot be read.
     pub fn partitions(&self) -> Result<Vec<ViewPartitionId>, StoreError> {
         // A view partition's state is always written and deleted together with its progress row.
+        let mut places = self.shared.views.buffer.places();
         let mut rows = self.shared.databases.state_rows(&view_row::FIRST, &view_row::AFTER);
-        let mut places = Vec::new();
         while let Some((key, _)) = rows.next()? {
             places.extend(view_row::decode_key(key));
         }
+        places.sort_unstable();
+        places.dedup();
         Ok(places)
     }
 
@@ -366,11 +375,15 @@ impl ViewStates {
     /// # Errors
     /// If the database cannot be read.
     pub fn is_lost(&self, id: ViewPartitionId) -> Result<bool, StoreError> {
+        if self.overlay(id).is_some() {
+            return Ok(false);
+        }
         let row = self.shared.databases.get_state(&view_row::key(id));
         Ok(row.map_err(|error| error.of_view(id, ROW, &[]))? == Some(view_row::encode_lost()))
     }
 
     fn replace_with_marker(&self, id: ViewPartitionId, marker: &[u8]) -> Result<(), StoreError> {
+        self.shared.drain_views()?;
         let mut batch = WriteBatch::default();
         delete_all(id, &mut batch);
         batch.put(view_row::key(id), marker);
@@ -384,6 +397,7 @@ impl ViewStates {
         prefix: impl Fn(u8) -> Vec<u8>,
         is_gone: impl Fn(ViewPartitionId) -> bool,
     ) -> Result<(), StoreError> {
+        self.shared.drain_views()?;
         let databases = &self.shared.databases;
         let mut batch = WriteBatch::default();
         for tag in keys::VIEW_FAMILIES {
@@ -410,7 +424,7 @@ impl ViewStates {
     /// If the database cannot be written.
     pub fn flush(&self) -> Result<(), StoreError> {
         self.note_flush();
-        self.shared.databases.flush_state()
+        self.shared.flush_state()
     }
 
     /// Adds quarantined events to the batch and deletes the oldest ones over the limit. Returns the
@@ -472,12 +486,18 @@ impl ViewStates {
     /// # Errors
     /// If the database cannot be flushed.
     pub fn flush_if_due(&self) -> Result<(), StoreError> {
+        if self.is_flush_due() { self.begin_flush() } else { Ok(()) }
+    }
+
+    fn is_flush_due(&self) -> bool {
         let last =
             Duration::from_micros(self.shared.views.flushed_at_micros.load(Ordering::Relaxed));
-        if self.shared.options.clock.elapsed().saturating_sub(last) < FLUSH_INTERVAL {
-            return Ok(());
-        }
+        FLUSH_INTERVAL <= self.shared.options.clock.elapsed().saturating_sub(last)
+    }
+
+    fn begin_flush(&self) -> Result<(), StoreError> {
         self.note_flush();
+        self.shared.drain_views()?;
         self.shared.databases.begin_flush_state()
     }
 
@@ -490,14 +510,36 @@ impl ViewStates {
         if self.shared.databases.active_state_bytes() < least as u64 {
             return Ok(());
         }
-        self.note_flush();
-        self.shared.databases.begin_flush_state()
+        self.begin_flush()
     }
 
     fn note_flush(&self) {
         let now = self.shared.options.clock.elapsed().as_micros();
         let now = u64::try_from(now).expect("a process does not run for millennia");
         self.shared.views.flushed_at_micros.store(now, Ordering::Relaxed);
+    }
+}
+
+/// Visits the groups or distinct values of an iterator whose range begins at `start`.
+fn visit_rows(
+    id: ViewPartitionId,
+    what: &'static str,
+    mut rows: Rows<'_>,
+    start: &[u8],
+    visit: &mut VisitGroup<'_>,
+) -> Result<(), StoreError> {
+    let mut last = start.to_vec();
+    loop {
+        // Corruption that RocksDB reports is somewhere after the last group read.
+        let row = rows.next().map_err(|error| error.of_view(id, what, &last))?;
+        let Some((key, value)) = row else { return Ok(()) };
+        let state = checked_state(id, what, key, value)?;
+        let group = &key[keys::VIEW_KEY_BYTES..];
+        if visit(group, state).is_break() {
+            return Ok(());
+        }
+        last.clear();
+        last.extend_from_slice(group);
     }
 }
 

@@ -4,7 +4,7 @@
 //! `ranges` that they have scanned, and a `filter` that knows most keys which are not stored. A new
 //! row, such as one of an append-only input of a join, is therefore written without a read.
 //!
-//! Every step is still written to the store, so reads, forks, transfers and crashes never meet a
+//! Every step is written to the store, so reads, forks, transfers and crashes never meet a
 //! cache. The copies share one budget, and the one that has not stepped for longest loses its cache
 //! first.
 

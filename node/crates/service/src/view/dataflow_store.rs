@@ -112,10 +112,18 @@ impl StateStore for DataflowStore {
     }
 
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
-        let Writes { puts, deletes } = writes;
+        let Writes { puts, deletes, added } = writes;
         let checkpoint = ViewCheckpoint { row: progress, puts, deletes, ..Default::default() };
         self.states.pace_large_entries(&checkpoint);
-        self.states.write(self.place, checkpoint).map_err(|error| self.failed(&error))
+        let is_full = self.states.write_buffered(self.place, checkpoint, added);
+        if is_full.map_err(|error| self.failed(&error))?
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let states = self.states.clone();
+            // If this fails, so does the write that finds the buffer twice as full.
+            runtime.spawn_blocking(move || states.drain().ok());
+        }
+        Ok(())
     }
 
     fn flush(&self) -> Result<(), StorageError> {

@@ -275,6 +275,7 @@ impl Store {
     /// # Errors
     /// If a database cannot be written.
     pub fn erase_deleted(&self, views: &[ViewId]) -> Result<(), StoreError> {
+        self.shared.drain_views()?;
         let stored = self.views().partitions()?.into_iter().map(|place| place.view);
         let untouched = stored.filter(|view| !views.contains(view)).map(|view| view.0);
         // All ids between two untouched views are those of `views` or of removed ones.
@@ -383,7 +384,7 @@ impl Store {
         self.threads.scrubber.lock().stop();
         self.threads.log_writer.lock().stop();
         self.threads.segments.lock().stop();
-        self.shared.databases.flush_state()
+        self.shared.flush_state()
     }
 }
 

@@ -117,7 +117,7 @@ impl Store {
     /// # Errors
     /// If the state database cannot be flushed.
     pub fn accept_lost_writes(&self) -> Result<(), StoreError> {
-        self.shared.databases.flush_state()?;
+        self.shared.flush_state()?;
         self.shared.syncs.accept_loss();
         Ok(())
     }

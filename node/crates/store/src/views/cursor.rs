@@ -3,16 +3,27 @@
 //! An iterator that already stands at or beyond the start of a range needs no seek. Most ranges of
 //! a large, sorted batch of keys are empty, and then cost one comparison.
 
+use std::cmp::Ordering;
 use std::fmt;
+use std::sync::Arc;
+
+use alluvium_core::merging::merge;
 
 use super::{GROUP, ViewStates, VisitGroup, checked_state, key_range};
 use crate::databases::Rows;
 use crate::error::StoreError;
 use crate::keys::{self, view_group};
 use crate::view_partition::ViewPartitionId;
+use crate::write_buffer::Overlay;
 
 /// A snapshot of the groups of a view partition, which is read in key order.
 pub struct GroupCursor<'a> {
+    overlay: Option<Arc<Overlay>>,
+    stored: StoredCursor<'a>,
+}
+
+/// The part of a cursor that reads the database.
+struct StoredCursor<'a> {
     id: ViewPartitionId,
     rows: Rows<'a>,
     is_positioned: bool,
@@ -23,8 +34,9 @@ impl ViewStates {
     #[must_use]
     pub fn cursor(&self, id: ViewPartitionId, end: Option<&[u8]>) -> GroupCursor<'_> {
         let (first, after) = key_range(view_group::TAG, id, &[], end);
-        let rows = self.shared.databases.state_rows_with(&first, &after, self.read_options());
-        GroupCursor { id, rows, is_positioned: false }
+        let open = || self.shared.databases.state_rows_with(&first, &after, self.read_options());
+        let (overlay, rows) = self.with_overlay(id, open);
+        GroupCursor { overlay, stored: StoredCursor { id, rows, is_positioned: false } }
     }
 }
 
@@ -35,6 +47,19 @@ impl GroupCursor<'_> {
     /// # Errors
     /// [`StoreError::CorruptView`] with the first key whose value is corrupt.
     pub fn scan(
+        &mut self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        visit: &mut VisitGroup<'_>,
+    ) -> Result<(), StoreError> {
+        let Some(overlay) = &self.overlay else { return self.stored.scan(start, end, visit) };
+        let changes = overlay.changes(start, end, Ordering::Less);
+        merge(changes, Ordering::Less, |visit| self.stored.scan(start, end, visit), visit)
+    }
+}
+
+impl StoredCursor<'_> {
+    fn scan(
         &mut self,
         start: &[u8],
         end: Option<&[u8]>,
@@ -62,6 +87,6 @@ impl GroupCursor<'_> {
 
 impl fmt::Debug for GroupCursor<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GroupCursor").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("GroupCursor").field("id", &self.stored.id).finish_non_exhaustive()
     }
 }

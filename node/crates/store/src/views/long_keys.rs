@@ -13,7 +13,7 @@ use super::ViewStates;
 use crate::error::StoreError;
 
 /// The length from which a key is long.
-const LONG_KEY_BYTES: usize = 4 << 10;
+pub(super) const LONG_KEY_BYTES: usize = 4 << 10;
 
 /// The length of the head of a key. Keys with different heads get short entries in an index.
 const HEAD_BYTES: usize = 256;
@@ -37,7 +37,7 @@ impl ViewStates {
         }
         written.store(0, Ordering::Relaxed);
         self.shared.views.long_key_heads.lock().clear();
-        self.shared.databases.flush_state()
+        self.shared.flush_state()
     }
 }
 

@@ -7,6 +7,7 @@ use rocksdb::{ReadOptions, Snapshot};
 use super::ViewStates;
 use crate::shared::Shared;
 use crate::view_partition::ViewPartitionId;
+use crate::write_buffer::Overlay;
 
 /// Keeps a snapshot listed as open until RocksDB has released it.
 pub(super) struct Registration {
@@ -22,6 +23,13 @@ self_cell::self_cell!(
     }
 );
 
+/// The database and the buffered writes of one view partition, at one moment.
+pub(super) struct ViewSnapshot {
+    pub(super) id: ViewPartitionId,
+    pub(super) overlay: Option<Arc<Overlay>>,
+    stored: OwnedSnapshot,
+}
+
 impl Drop for Registration {
     fn drop(&mut self) {
         self.shared.views.snapshots.close(self.number);
@@ -32,10 +40,14 @@ impl ViewStates {
     /// Returns a handle whose reads of one view partition's row and groups ignore later writes.
     #[must_use]
     pub fn snapshot(&self, id: ViewPartitionId) -> ViewStates {
-        let take = || {
+        let open = || {
             let number = self.shared.views.snapshots.open(id);
             let registration = Registration { shared: Arc::clone(&self.shared), number };
-            Arc::new(OwnedSnapshot::new(registration, |it| it.shared.databases.state_snapshot()))
+            OwnedSnapshot::new(registration, |it| it.shared.databases.state_snapshot())
+        };
+        let take = || {
+            let (overlay, stored) = self.with_overlay(id, open);
+            Arc::new(ViewSnapshot { id, overlay, stored })
         };
         let snapshot = Some(self.snapshot.clone().unwrap_or_else(take));
         ViewStates { shared: Arc::clone(&self.shared), snapshot }
@@ -45,7 +57,7 @@ impl ViewStates {
     pub(super) fn read_options(&self) -> ReadOptions {
         let mut options = ReadOptions::default();
         if let Some(snapshot) = &self.snapshot {
-            options.set_snapshot(snapshot.borrow_dependent());
+            options.set_snapshot(snapshot.stored.borrow_dependent());
         }
         options
     }

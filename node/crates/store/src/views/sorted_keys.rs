@@ -31,8 +31,16 @@ impl ViewStates {
         id: ViewPartitionId,
         groups: &[&[u8]],
     ) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
+        self.get_over(id, groups, |groups| self.get_sorted_stored(id, groups))
+    }
+
+    fn get_sorted_stored(
+        &self,
+        id: ViewPartitionId,
+        groups: &[&[u8]],
+    ) -> Result<Vec<Option<Vec<u8>>>, StoreError> {
         if groups.len() < 2 * LOOKUPS_MIN || !groups.is_sorted() {
-            return self.get(id, groups);
+            return self.get_stored(id, groups);
         }
         let end = [groups[groups.len() - 1], &[0]].concat();
         let (first, after) = key_range(view_group::TAG, id, groups[0], Some(&end));
@@ -43,7 +51,7 @@ impl ViewStates {
             pass_over(id, &mut rows, &groups[before..], &mut values)?;
             lookups = if lookups < values.len() - before { LOOKUPS_MIN } else { 2 * lookups };
             let rest = &groups[values.len()..];
-            values.extend(self.get(id, &rest[..lookups.min(rest.len())])?);
+            values.extend(self.get_stored(id, &rest[..lookups.min(rest.len())])?);
         }
         Ok(values)
     }

@@ -7,16 +7,22 @@
 //! the partial import, or the progress row, and with it all other rows. The marker of lost
 //! state stays in place instead, so that a failed import does not hide the loss.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::ops::ControlFlow;
 
+use alluvium_core::merging::merge;
 use rocksdb::WriteBatch;
 
-use super::{GROUP, QUARANTINE, ROW, VALUE, ViewCheckpoint, ViewStates, checked_state, delete_all};
+use super::{
+    GROUP, QUARANTINE, ROW, VALUE, ViewCheckpoint, ViewStates, VisitGroup, checked_state,
+    delete_all,
+};
 use crate::error::StoreError;
 use crate::keys::{self, view_group, view_quarantine, view_row, view_value};
 use crate::shared::Shared;
 use crate::view_partition::ViewPartitionId;
+use crate::write_buffer::Overlay;
 
 /// Maximum bytes of keys and values per chunk, unless a single row is larger. With framing, a chunk
 /// fits into a 1 MiB message.
@@ -91,35 +97,45 @@ impl ViewStates {
     ) -> Result<bool, StoreError> {
         let first = keys::view_key(keys::VIEW_FAMILIES[0], id);
         let after = keys::after_prefix(&view_row::key(id));
-        let mut rows = self.shared.databases.state_rows_once(&first, &after, self.read_options());
+        let open = || self.shared.databases.state_rows_once(&first, &after, self.read_options());
+        let (overlay, mut rows) = self.with_overlay(id, open);
         let damaged = |error: StoreError| error.of_view(id, ROW, &[]);
         match rows.skip_to(&view_row::key(id)).map_err(damaged)? {
+            _ if overlay.is_some() => {}
             Some((_, row)) if is_folded(id, row)? => {}
             Some(_) | None => return Ok(false),
         }
-        let mut chunk = ViewChunk::default();
-        let mut chunk_bytes = 0;
-        for tag in keys::VIEW_FAMILIES {
-            let prefix = keys::view_key(tag, id);
-            let mut row = rows.skip_to(&prefix).map_err(damaged)?;
-            while let Some((key, value)) = row.filter(|(key, _)| key.starts_with(&prefix)) {
-                check(id, key, value)?;
-                let bytes = key.len() + value.len();
-                if !chunk.rows.is_empty() && CHUNK_BYTES_MAX < chunk_bytes + bytes {
-                    let preceding = chunk.preceding + chunk.rows.len() as u64;
-                    let full =
-                        std::mem::replace(&mut chunk, ViewChunk { preceding, rows: Vec::new() });
-                    if visit(full).is_break() {
-                        return Ok(false);
+        let stored = |visit: &mut VisitGroup<'_>| {
+            for tag in keys::VIEW_FAMILIES {
+                let prefix = keys::view_key(tag, id);
+                let mut row = rows.skip_to(&prefix).map_err(damaged)?;
+                while let Some((key, value)) = row.filter(|(key, _)| key.starts_with(&prefix)) {
+                    check(id, key, value)?;
+                    if visit(key, value).is_break() {
+                        return Ok(());
                     }
-                    chunk_bytes = 0;
+                    row = rows.next().map_err(damaged)?;
                 }
-                chunk_bytes += bytes;
-                chunk.rows.push((key.to_vec(), value.to_vec()));
-                row = rows.next().map_err(damaged)?;
             }
-        }
-        Ok(visit(chunk).is_continue())
+            Ok::<(), StoreError>(())
+        };
+        let (mut chunk, mut chunk_bytes) = (ViewChunk::default(), 0);
+        let mut flow = ControlFlow::Continue(());
+        let buffered = overlay.map(|overlay| stored_form(id, &overlay)).unwrap_or_default();
+        let changes = buffered.iter().map(|(key, value)| (&key[..], value.as_deref()));
+        merge(changes, Ordering::Less, stored, &mut |key, value| {
+            let bytes = key.len() + value.len();
+            if !chunk.rows.is_empty() && CHUNK_BYTES_MAX < chunk_bytes + bytes {
+                let preceding = chunk.preceding + chunk.rows.len() as u64;
+                let next = ViewChunk { preceding, rows: Vec::new() };
+                flow = visit(std::mem::replace(&mut chunk, next));
+                chunk_bytes = 0;
+            }
+            chunk_bytes += bytes;
+            chunk.rows.push((key.to_vec(), value.to_vec()));
+            flow
+        })?;
+        Ok(flow.is_continue() && visit(chunk).is_continue())
     }
 
     /// Starts importing the output of [`ViewStates::export`] on another node, and deletes the view
@@ -170,6 +186,20 @@ impl ViewStates {
         written?;
         started.filter(|_| is_complete).map_or(Ok(false), |import| import.finish().map(|()| true))
     }
+}
+
+/// Returns buffered writes as the rows of the database that they replace or delete, in key order.
+fn stored_form(id: ViewPartitionId, overlay: &Overlay) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+    let groups = overlay.changes(&[], None, Ordering::Less).map(|(group, state)| {
+        let key = view_group::key(id, group);
+        let value = state.map(|state| {
+            let mut value = Vec::new();
+            view_group::encode(&key, state, &mut value);
+            value
+        });
+        (key, value)
+    });
+    groups.chain([(view_row::key(id).to_vec(), Some(view_row::encode(&overlay.row)))]).collect()
 }
 
 impl ViewImport {

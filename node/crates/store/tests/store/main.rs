@@ -2,6 +2,7 @@
 //! view state.
 #![forbid(unsafe_code)]
 
+mod buffered_views;
 mod compaction;
 mod corruption;
 mod crash;

@@ -241,6 +241,7 @@ impl Group {
         let after = self.reports(&grouped, &results);
         let mut rows = Vec::new();
         let mut weights = Vec::new();
+        let mut written = Vec::with_capacity(entries.len());
         for (slot, after) in after.into_iter().enumerate() {
             let key = grouped.keys[slot];
             // An aggregate without keys has a row even if its input has none.
@@ -263,8 +264,9 @@ impl Group {
 
             // The count and the states may have changed even if the report has not.
             let entry = exists.then(|| encode(counts[slot], &after, &new_states[slot]));
-            groups.set(key.to_vec(), entries[slot].as_ref().map(Vec::len), entry);
+            written.push((key.to_vec(), entries[slot].as_ref().map(Vec::len), entry));
         }
+        groups.set_all(written.into_iter());
         Ok(Changes { rows: self.output.decode(rows.iter().map(Vec::as_slice))?, weights })
     }
 

@@ -95,11 +95,11 @@ impl Rescued {
                 // A conditional event without effect has replaced the same row as the next one.
                 puts.sort_unstable();
                 puts.dedup();
-                write(&Writes { puts, deletes: Vec::new() })?;
+                write(&Writes { puts, ..Writes::default() })?;
             }
         }
         let puts = vec![(self.header.clone(), header_of(progress.fingerprint))];
-        write(&Writes { puts, deletes: Vec::new() })
+        write(&Writes { puts, ..Writes::default() })
     }
 
     /// Returns true if all rows were saved, from a copy with one of these stored fingerprints.

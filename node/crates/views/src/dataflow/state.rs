@@ -16,6 +16,9 @@ use super::progress::Usage;
 /// The memory that an entry takes beyond its key and value.
 pub(super) const ENTRY_OVERHEAD: usize = 96;
 
+/// New writes are merged with up to this many times as many earlier ones, and else inserted.
+const MERGED_RATIO_MAX: usize = 4;
+
 /// A callback that receives a key and its value, and decides whether the scan continues.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
@@ -78,6 +81,9 @@ pub struct Writes {
     pub puts: Vec<(Vec<u8>, Vec<u8>)>,
     /// The keys of removed entries.
     pub deletes: Vec<Vec<u8>>,
+    /// The indexes of some `puts` whose keys are not stored. If such an entry is soon removed, a
+    /// store can forget both changes.
+    pub added: Vec<usize>,
 }
 
 /// The value of an entry that stands for the copies of a row.
@@ -145,10 +151,14 @@ pub(super) fn prefix_of(node: u16, part: u16) -> Vec<u8> {
 
 /// Returns the first key after all that begin with `prefix`, if there is one.
 pub(super) fn after(prefix: &[u8]) -> Option<Vec<u8>> {
+    into_after(prefix.to_vec())
+}
+
+fn into_after(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
     // Drop the trailing bytes that cannot be incremented, and increment the last that can.
-    let mut after = prefix[..=prefix.iter().rposition(|byte| *byte != u8::MAX)?].to_vec();
-    *after.last_mut()? += 1;
-    Some(after)
+    prefix.truncate(prefix.iter().rposition(|byte| *byte != u8::MAX)? + 1);
+    *prefix.last_mut()? += 1;
+    Some(prefix)
 }
 
 /// Returns the shortest prefix of `key` that sorts after `lower`. As a bound between two adjacent
@@ -203,6 +213,27 @@ impl<'a> Space<'a> {
         self.pending.entry(key).or_insert(unchanged).value = value;
     }
 
+    /// Like [`Space::set`], for distinct keys.
+    pub fn set_all(
+        &mut self,
+        entries: impl Iterator<Item = (Vec<u8>, Option<usize>, Option<Vec<u8>>)>,
+    ) {
+        let writes =
+            entries.map(|(key, stored_bytes, value)| (key, PendingWrite { stored_bytes, value }));
+        let mut writes = Vec::from_iter(writes);
+        // A map is built from sorted keys, and merged with another, without a search for each.
+        if self.pending.len() <= writes.len() * MERGED_RATIO_MAX {
+            writes.iter_mut().for_each(|(key, write)| {
+                if let Some(earlier) = self.pending.get(key) {
+                    write.stored_bytes = earlier.stored_bytes;
+                }
+            });
+            self.pending.append(&mut BTreeMap::from_iter(writes));
+        } else {
+            writes.into_iter().for_each(|(key, it)| self.set(key, it.stored_bytes, it.value));
+        }
+    }
+
     /// Replaces an entry of [`Copies`] that exists. A count of zero removes it.
     pub fn replace(&mut self, key: Vec<u8>, copies: Copies) {
         self.set(key, Some(Copies::BYTES), copies.encode());
@@ -215,18 +246,9 @@ impl<'a> Space<'a> {
 
     /// Replaces the [`Copies`] of distinct keys without reading them.
     pub fn update(&mut self, updates: impl Iterator<Item = CopiesUpdate>) {
-        let entries = updates.map(|CopiesUpdate { key, old_count, copies }| {
-            let stored_bytes = (old_count != 0).then_some(Copies::BYTES);
-            (key, PendingWrite { stored_bytes, value: copies.encode() })
-        });
-        if self.pending.is_empty() {
-            // A map is built from sorted keys without a search for each.
-            self.pending = entries.collect();
-        } else {
-            for (key, write) in entries {
-                self.set(key, write.stored_bytes, write.value);
-            }
-        }
+        self.set_all(updates.map(|CopiesUpdate { key, old_count, copies }| {
+            (key, (old_count != 0).then_some(Copies::BYTES), copies.encode())
+        }));
     }
 
     /// Adds to the counts of distinct keys and replaces their notes. Returns the former counts.
@@ -337,7 +359,7 @@ impl<'a> Space<'a> {
 
         // Scan the store, whose keys also have the prefix of the space.
         let start = [&self.prefix[..], first].concat();
-        let end = after(&[&self.prefix[..], prefix].concat());
+        let end = into_after([&self.prefix[..], prefix].concat());
         let mut flow = ControlFlow::Continue(());
         stored(&start, end.as_deref(), &mut |key, value| {
             flow = merge(&key[self.prefix.len()..], value);
@@ -364,6 +386,7 @@ impl<'a> Space<'a> {
             match value {
                 Some(value) => {
                     usage.add(key.len() + value.len());
+                    writes.added.extend(stored_bytes.is_none().then_some(writes.puts.len()));
                     writes.puts.push((key, value));
                 }
                 // A tombstone for a key that was never stored would only slow scans down.

@@ -261,11 +261,11 @@ fn rescued_rows_keep_their_stored_form_and_are_those_at_the_frontier() {
         "fffd 0002 0000000000000006 0000000000000000 018000000000000007 = 0000000000000000 \
          0180000003",
     ];
-    assert_entries(Writes { puts: saved[..2].to_vec(), deletes: Vec::new() }, &expected);
+    assert_entries(Writes { puts: saved[..2].to_vec(), ..Writes::default() }, &expected);
     let puts = rescued.select(saved, &table, "partition").unwrap();
     let expected = [
         "018000000000000007 = 0000000000000000 0180000003",
         "018000000000000008 = 0100000000000000 0180000003",
     ];
-    assert_entries(Writes { puts, deletes: Vec::new() }, &expected);
+    assert_entries(Writes { puts, ..Writes::default() }, &expected);
 }

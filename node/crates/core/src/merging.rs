@@ -3,19 +3,20 @@
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
-use alluvium_views::dataflow::{StorageError, Visit};
+/// A callback that receives a key and its value, and decides whether the scan continues.
+pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
 
 /// A key with its new value, or with `None` if it is deleted.
-pub(crate) type Change<'a> = (&'a [u8], Option<&'a [u8]>);
+pub type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// Visits the entries of `scan` as `changes` leave them. In both, each key compares to the next as
 /// `direction`.
-pub(crate) fn merge<'a>(
+pub fn merge<'a, E>(
     changes: impl Iterator<Item = Change<'a>>,
     direction: Ordering,
-    scan: impl FnOnce(&mut Visit<'_>) -> Result<(), StorageError>,
+    scan: impl FnOnce(&mut Visit<'_>) -> Result<(), E>,
     visit: &mut Visit<'_>,
-) -> Result<(), StorageError> {
+) -> Result<(), E> {
     let mut changes = changes.peekable();
 
     // Each stored entry comes after the changes before it, unless one replaces it.
