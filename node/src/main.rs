@@ -10,7 +10,7 @@ use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
 
 use alluvium_base::config::{Config, LogFormat, Variables};
-use alluvium_cli::command::{Cli, Command};
+use alluvium_cli::command::{Cli, ClientCommand, Command};
 use alluvium_cli::error::Exit;
 use alluvium_cli::greeting::Greeting;
 use clap::Parser;
@@ -36,7 +36,13 @@ fn main() -> ExitCode {
                 Exit::Failed
             }
         },
-        Command::Client(command) => alluvium_cli::command::run(command, &commands::SERVER_COMMANDS),
+        Command::Client(command) => {
+            // A load frees its batches in bursts, and allocates as many again at once.
+            if matches!(command, ClientCommand::Ingest(_)) {
+                startup::heap::retain_freed_memory();
+            }
+            alluvium_cli::command::run(command, &commands::SERVER_COMMANDS)
+        }
     };
     ExitCode::from(exit.code())
 }

@@ -71,6 +71,16 @@ pub mod opentelemetry {
 /// The metadata key with which an `AppendStream` call announces batches in parts.
 pub const BATCH_PARTS_HEADER: &str = "alluvium-batch-parts";
 
+/// The metadata key with which an `AppendStream` call announces a large load.
+pub const LOAD_HEADER: &str = "alluvium-load";
+
+/// The maximum number of unacknowledged batches in such a call.
+pub const LOAD_WINDOW_BATCHES: usize = 160;
+
+/// The metadata key with which `OpenProducer` names the last batch that only some partitions hold.
+/// Its value is `SEQUENCE:POSITION`.
+pub const LAST_PARTIAL_HEADER: &str = "alluvium-last-partial";
+
 /// The compiled descriptors of every service, for reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/alluvium.bin"));
 

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use cluster_e2e::cluster::{Cluster, status};
 use cluster_e2e::events::Events;
-use cluster_e2e::measure::median;
+use cluster_e2e::measure::{median, tree_cpu_seconds};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use crate::load;
 use crate::peers::{self, Worker};
 use crate::report::{Table, rate};
+use crate::usage::Usage;
 
 const PARTITIONS: u32 = 4;
 
@@ -39,6 +40,22 @@ pub struct BulkOptions {
     settle_seconds: u64,
 }
 
+/// The seconds of one load, its CPU seconds, its context switches, and the bytes that it wrote.
+type Costs = [f64; 4];
+
+/// Runs a load, and returns its result and its costs. The CPU time includes that of clients.
+async fn measured<T>(servers: &[u32], load: impl Future<Output = Result<T>>) -> Result<(T, Costs)> {
+    let totals = || {
+        let usages = Vec::from_iter(servers.iter().copied().map(Usage::of));
+        let written = usages.iter().map(|usage| usage.written_bytes).sum();
+        [tree_cpu_seconds(std::process::id()), usages[0].context_switches, written]
+    };
+    let (before, begun) = (totals(), Instant::now());
+    let result = load.await?;
+    let (seconds, after) = (begun.elapsed().as_secs_f64(), totals());
+    Ok((result, [seconds, after[0] - before[0], after[1] - before[1], after[2] - before[2]]))
+}
+
 /// Runs `bench bulk`.
 pub async fn run(options: &BulkOptions) -> Result<()> {
     let scratch = tempfile::tempdir()?;
@@ -47,25 +64,32 @@ pub async fn run(options: &BulkOptions) -> Result<()> {
     let file = file.to_str().context("the path is text")?;
     peers::ensure_module("chdb", "chdb").await?;
     let mut peer = Worker::start("bulk_worker.py", &[file], tempfile::tempdir()?).await?;
-    let mut seconds: [Vec<f64>; 4] = Default::default();
+    let mut runs: [Vec<Costs>; 4] = Default::default();
     let mut names = ["Alluvium, one node", "Alluvium, three replicas", "", ""].map(str::to_owned);
     for _ in 0..options.reps {
         for (system, nodes) in [(0, 1), (1, 3)] {
-            seconds[system].push(loaded(nodes, file, options.rows).await?.1);
+            runs[system].push(loaded(nodes, file, options.rows).await?.1);
         }
         for (system, engine) in [(2, "duckdb"), (3, "clickhouse")] {
-            let load = peer.request(&json!(engine)).await?;
+            let (load, mut costs) = measured(&[peer.pid()?], peer.request(&json!(engine))).await?;
             ensure!(load["rows"] == options.rows, "{load}");
-            seconds[system].push(load["seconds"].as_f64().context("no seconds")?);
+            costs[0] = load["seconds"].as_f64().context("no seconds")?;
+            runs[system].push(costs);
             load["name"].as_str().context("no name")?.clone_into(&mut names[system]);
         }
     }
     let title = format!("Loading {} rows of Parquet, medians of {}", options.rows, options.reps);
-    let mut table = Table::new(title, &["system", "seconds", "rows", "time over one node's"]);
-    let seconds = seconds.map(|seconds| median(&seconds));
-    for (name, took) in names.into_iter().zip(seconds) {
-        let ratio = format!("{:.2}", took / seconds[0]);
-        table.row(vec![name, format!("{took:.2}"), rate(options.rows, took), ratio]);
+    let head = ["system", "seconds", "rows", "time over one node's"];
+    let head = [&head[..], &["CPU, s", "context switches", "MB written"]].concat();
+    let mut table = Table::new(title, &head);
+    let costs = runs.map(|runs| {
+        [0, 1, 2, 3].map(|index| median(&Vec::from_iter(runs.iter().map(|costs| costs[index]))))
+    });
+    for (name, [took, cpu, switches, written]) in names.into_iter().zip(costs) {
+        let mut cells = vec![name, format!("{took:.2}"), rate(options.rows, took)];
+        cells.extend([format!("{:.2}", took / costs[0][0]), format!("{cpu:.1}")]);
+        cells.extend([format!("{switches:.0}"), format!("{:.0}", written / 1e6)]);
+        table.row(cells);
     }
     table.print();
     let (node, _) = loaded(1, file, options.rows).await?;
@@ -84,8 +108,8 @@ fn write_parquet(rows: u64, path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Starts a cluster and loads the file. Returns it with the seconds that the command took.
-async fn loaded(nodes: usize, file: &str, rows: u64) -> Result<(Cluster, f64)> {
+/// Starts a cluster and loads the file. Returns it with the costs of the command.
+async fn loaded(nodes: usize, file: &str, rows: u64) -> Result<(Cluster, Costs)> {
     let cluster = Cluster::start_on_loopback(nodes, &[]).await?;
     let client = cluster.client(0).await?;
     client.query(&load::create_stream("events", PARTITIONS)).await?;
@@ -93,12 +117,12 @@ async fn loaded(nodes: usize, file: &str, rows: u64) -> Result<(Cluster, f64)> {
     if 1 < nodes {
         cluster.wait_replicated(OWNERS_WAIT_MAX).await?;
     }
-    let begun = Instant::now();
-    cluster.command(0, &["ingest", "--quiet", "events", file]).await?;
-    let seconds = begun.elapsed().as_secs_f64();
+    let pids = (0..nodes).map(|index| cluster.node(index).pid()).collect::<Result<Vec<_>>>()?;
+    let words = ["ingest", "--quiet", "events", file];
+    let (_, costs) = measured(&pids, cluster.command(0, &words)).await?;
     let stored = client.query("SELECT count(*) FROM events").await?.single()?;
     ensure!(u64::try_from(stored) == Ok(rows), "{stored} of {rows} rows are stored");
-    Ok((cluster, seconds))
+    Ok((cluster, costs))
 }
 
 async fn print_threads(node: &Cluster) -> Result<()> {

@@ -42,6 +42,11 @@ pub struct Worker {
 }
 
 impl Worker {
+    /// Returns the id of the process.
+    pub fn pid(&self) -> Result<u32> {
+        self.child.id().context("the peer has exited")
+    }
+
     /// Starts a script of `peers/` and waits until it is ready.
     pub async fn start(
         script: &str,
@@ -86,7 +91,7 @@ impl Worker {
 
     /// Ingests into a fresh table.
     pub async fn ingest(&mut self) -> Result<Figures> {
-        let pid = self.child.id().context("the peer has exited")?;
+        let pid = self.pid()?;
         let used = measure::tree_cpu_seconds(pid);
         let response = self.request(&Value::Null).await?;
         let number = |key: &str| response[key].as_f64().with_context(|| format!("no {key}"));

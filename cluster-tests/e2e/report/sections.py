@@ -38,7 +38,8 @@ def latency(runs: Runs) -> Table:
 
 
 def bulk(runs: Runs) -> Table:
-    return Table(["system", "seconds", "rows/s", "time over one node's"], runs.table("bulk").rows)
+    head = ["system", "seconds", "rows/s", "time over one node's"]
+    return Table([*head, "CPU, s", "context switches", "MB written"], runs.table("bulk").rows)
 
 
 def side_by_side(head: Row, rows: list[Row]) -> Table:

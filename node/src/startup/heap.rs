@@ -43,16 +43,22 @@ const GROWTH_BYTES_PER_MILLI: u64 = 2 << 20;
 const IDLE_PERIOD: Duration = Duration::from_secs(20);
 const IDLE_CPU_TIME: Duration = Duration::from_secs(1);
 
-/// Configures the allocators. Must be called before any thread is spawned.
-#[allow(unsafe_code, reason = "the allocators' options have no safe wrapper")]
-pub(super) fn set_up(budget_bytes: u64, cores: usize) {
+/// Makes mimalloc retain freed memory. Must be called before any thread is spawned.
+#[allow(unsafe_code, reason = "the allocator's options have no safe wrapper")]
+pub(crate) fn retain_freed_memory() {
     if let Err(error) = nix::sys::prctl::set_thp_disable(true) {
         tracing::debug!(%error, "cannot disable transparent huge pages");
     }
     // SAFETY: the arguments are plain integers, and no other thread is reading the option.
     unsafe { mi_option_set(PURGE_DELAY, PURGE_DELAY_MILLIS) };
+}
+
+/// Configures the allocators. Must be called before any thread is spawned.
+#[allow(unsafe_code, reason = "the allocator's options have no safe wrapper")]
+pub(super) fn set_up(budget_bytes: u64, cores: usize) {
+    retain_freed_memory();
     for (option, value) in c_options(budget_bytes, cores) {
-        // SAFETY: as above. A rejected value has no effect.
+        // SAFETY: the arguments are plain integers. A rejected value has no effect.
         unsafe { mallopt(option, value) };
     }
 }

@@ -6,7 +6,7 @@ mod cluster_version;
 mod components;
 mod first_admin;
 mod healing;
-mod heap;
+pub(crate) mod heap;
 mod join;
 mod node_name;
 mod presence;

@@ -30,6 +30,9 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of different notices that an appender keeps.
 const NOTICES_MAX: usize = 16;
 
+/// The maximum size of the unacknowledged batches of a load.
+const LOAD_WINDOW_BYTES: usize = 160 << 20;
+
 /// The size from which a batch may not fit a node's default `message_bytes`.
 const PARTED_FROM_BYTES: usize = (4 << 20) - (64 << 10) + 1;
 
@@ -105,6 +108,7 @@ pub struct Appender {
     trouble: watch::Sender<Option<ClientError>>,
     notices: Vec<String>,
     sends_parts: bool,
+    is_load: bool,
 }
 
 /// An open `AppendStream` call. Its channel holds a full window, so sending never blocks.
@@ -124,16 +128,36 @@ impl Client {
         name: &str,
         stream: &str,
     ) -> Result<ProducerLife, ClientError> {
+        Ok(self.open_loader(name, stream).await?.0)
+    }
+
+    /// Like [`Client::open_producer`], for an appender that is [loading](Appender::loading). Also
+    /// returns the last batch that only some partitions hold, as its sequence number and position.
+    /// All batches up to that one must end where they did before.
+    ///
+    /// # Errors
+    /// As for [`Client::open_producer`].
+    pub async fn open_loader(
+        &self,
+        name: &str,
+        stream: &str,
+    ) -> Result<(ProducerLife, Option<(u64, u64)>), ClientError> {
         let request = v1::OpenProducerRequest { name: name.into(), stream: stream.into() };
         let response = self.ingest().open_producer(request).await;
-        let opened = response.map_err(|status| self.node.unanswered(&status))?.into_inner();
-        Ok(ProducerLife {
+        let response = response.map_err(|status| self.node.unanswered(&status))?;
+        let last = response.metadata().get(alluvium_proto::LAST_PARTIAL_HEADER).and_then(|value| {
+            let (sequence, position) = value.to_str().ok()?.split_once(':')?;
+            sequence.parse().ok().zip(position.parse().ok())
+        });
+        let opened = response.into_inner();
+        let life = ProducerLife {
             producer_id: opened.producer_id,
             epoch: opened.epoch,
             next_sequence: opened.next_sequence,
             position: opened.position,
             next_position: opened.next_position,
-        })
+        };
+        Ok((life, last))
     }
 }
 
@@ -150,6 +174,7 @@ impl Appender {
             trouble: watch::Sender::new(None),
             notices: Vec::new(),
             sends_parts: false,
+            is_load: false,
         }
     }
 
@@ -158,6 +183,26 @@ impl Appender {
     #[must_use]
     pub fn sending_parts(self) -> Appender {
         Appender { sends_parts: true, ..self }
+    }
+
+    /// Keeps up to 160 batches and 160 MiB in flight, which a node stores together. That is faster
+    /// for a large input, but each ack takes longer, and that of a retry may lack its frontier.
+    #[must_use]
+    pub fn loading(self) -> Appender {
+        Appender { is_load: true, ..self }
+    }
+
+    /// Returns true if no further batch may be sent before an ack.
+    fn is_window_full(&self) -> bool {
+        if self.waiting.len() < WINDOW_BATCHES {
+            return false;
+        }
+        let bytes = self.waiting.iter().map(|(_, Rows::ArrowIpc(it) | Rows::Json(it))| it.len());
+        // A partition that lacks batch 0 while others are far ahead would seem to have expired it.
+        !self.is_load
+            || self.waiting[0].0.sequence == 0
+            || alluvium_proto::LOAD_WINDOW_BATCHES <= self.waiting.len()
+            || LOAD_WINDOW_BYTES <= bytes.sum()
     }
 
     /// Returns the messages of a batch.
@@ -207,7 +252,7 @@ impl Appender {
     /// # Errors
     /// Fails if a batch is rejected permanently, or if none is acknowledged for about a minute.
     pub async fn append(&mut self, batch: Batch, rows: Rows) -> Result<Option<Ack>, AppendFailed> {
-        let ack = if WINDOW_BATCHES <= self.waiting.len() { self.next_ack().await? } else { None };
+        let ack = if self.is_window_full() { self.next_ack().await? } else { None };
         let messages = self.messages(&batch, &rows);
         self.waiting.push_back((batch, rows));
         if let Some(call) = &self.call {
@@ -267,16 +312,21 @@ impl Appender {
 
     /// Opens a call and sends all unacknowledged batches.
     async fn open(&mut self) -> Result<(), ClientError> {
-        let (requests, queued) = mpsc::channel((WINDOW_BATCHES + 1) * (PARTS_MAX + 2));
+        let window =
+            if self.is_load { alluvium_proto::LOAD_WINDOW_BATCHES } else { WINDOW_BATCHES };
+        let (requests, queued) = mpsc::channel((window + 1) * (PARTS_MAX + 2));
         for (batch, rows) in &self.waiting {
             for message in self.messages(batch, rows) {
                 requests.try_send(message).expect("the channel holds a whole window");
             }
         }
         let mut request = tonic::Request::new(ReceiverStream::new(queued));
-        if self.sends_parts {
-            let value = MetadataValue::from_static("true");
-            request.metadata_mut().insert(alluvium_proto::BATCH_PARTS_HEADER, value);
+        let headers = [
+            (alluvium_proto::BATCH_PARTS_HEADER, self.sends_parts),
+            (alluvium_proto::LOAD_HEADER, self.is_load),
+        ];
+        for (key, _) in headers.into_iter().filter(|(_, is_set)| *is_set) {
+            request.metadata_mut().insert(key, MetadataValue::from_static("true"));
         }
         let response = self.client.ingest().append_stream(request).await;
         let response = response.map_err(|status| self.client.node.unanswered(&status))?;

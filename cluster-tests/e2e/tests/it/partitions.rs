@@ -17,6 +17,11 @@ async fn a_growth_loses_doubles_and_reorders_nothing() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_large_load_is_encoded_once() -> Result<()> {
+    run(&["unittest", "partitions.test_large_loads"]).await
+}
+
+#[tokio::test]
 async fn a_query_for_few_events_reads_little() -> Result<()> {
     run(&["unittest", "partitions.test_selective_scans"]).await
 }

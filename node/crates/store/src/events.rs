@@ -342,7 +342,7 @@ impl EventReader {
         for batch in batches {
             if batch.has_gaps() && gathered.is_empty() {
                 let limit = limit.min(batch.end());
-                return self.leading(batch.rows.schema_ref(), &batch.rows, limit, rows_max);
+                return self.leading(batch.rows().schema_ref(), batch.rows(), limit, rows_max);
             }
             if batch.has_gaps() || GATHERED_ROWS.min(rows_max) <= row_count {
                 break;
@@ -369,9 +369,9 @@ impl EventReader {
         rows_max: usize,
     ) -> Result<RecordBatch, LayoutError> {
         let skipped = usize::try_from(start.since(batch.first)).expect("it is inside the batch");
-        let row_count = (batch.rows.num_rows() - skipped).min(rows_max);
+        let row_count = (batch.row_count() - skipped).min(rows_max);
         let column = |index| batch.scan_column(index, skipped, row_count);
-        self.shape(batch.rows.schema_ref(), column, || consecutive(start, row_count), row_count)
+        self.shape(batch.rows().schema_ref(), column, || consecutive(start, row_count), row_count)
     }
 
     /// Builds the requested columns. `stored` returns a column of events that have the schema

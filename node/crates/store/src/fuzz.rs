@@ -92,6 +92,17 @@ fn log_entry() {
 }
 
 #[test]
+fn encoded_rows() {
+    let names = Arc::new(StringArray::from(vec![Some("ann"), None])) as ArrayRef;
+    let rows = RecordBatch::try_from_iter([("name", names)]).unwrap();
+    let seed = crate::EncodedRows::encode(GROUP, &[rows], &[]).unwrap().payload().to_vec();
+    Target::new("encoded_rows", env!("CARGO_MANIFEST_DIR")).run(vec![seed], |input| {
+        let Ok(read) = crate::EncodedRows::parse(&Bytes::copy_from_slice(input)) else { return };
+        assert!(input.ends_with(&read.file.bytes));
+    });
+}
+
+#[test]
 fn view_message() {
     let chunk = crate::ViewChunk { preceding: 2, rows: vec![(b"key".to_vec(), b"value".to_vec())] };
     Target::new("view_message", env!("CARGO_MANIFEST_DIR")).run(

@@ -98,7 +98,7 @@ pub use restore::Restoring;
 pub use sealing::tiering::{TierStub, Upload};
 pub use sealing::{SealDone, SealTask, SegmentBusy, SegmentWriter};
 pub use segment::tier::{RemoteFile, Tier, TierReader};
-pub use segment::{ColumnStatistics, Segment, SegmentFile, SegmentRows};
+pub use segment::{ColumnStatistics, EncodedRows, Segment, SegmentFile, SegmentRows};
 pub use snapshot::{GroupSnapshot, SegmentOffer, SnapshotOffer, Staging};
 pub use staged::Staged;
 pub use store::{Store, StoredGroup};

@@ -41,6 +41,8 @@ pub struct StoreMetrics {
     pub segments_sealed: Counter,
     /// Events sealed into segments.
     pub events_sealed: Counter,
+    /// Those of them that were logged as row groups, which the seal has only copied.
+    pub events_copied: Counter,
     /// Time spent writing sealed segments.
     pub seal_micros: Counter,
     /// Failed seals. A failed seal keeps the tail.

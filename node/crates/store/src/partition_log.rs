@@ -23,14 +23,13 @@ use alluvium_core::time::Time;
 use alluvium_core::timeline::Timeline;
 use alluvium_formats::layout::{Layout, version_of};
 use arc_swap::ArcSwap;
-use arrow::array::{AsArray, RecordBatch};
-use arrow::datatypes::TimestampMicrosecondType;
+use arrow::array::RecordBatch;
 
 use parking_lot::{Mutex, MutexGuard};
 
 use self::load::Load;
 use crate::error::StoreError;
-use crate::segment::Segment;
+use crate::segment::{EncodedRows, Segment};
 use crate::shared::Shared;
 use crate::staged::Staged;
 use crate::tail::{Tail, TailBatch, TailBuilder};
@@ -230,12 +229,28 @@ impl PartitionLog {
         appended_at: Time,
         rows: RecordBatch,
     ) -> Result<(), StoreError> {
-        let first = range.start;
         if range.is_empty() {
             return Ok(());
         }
         self.check_schema(&rows)?;
-        let mut batch = TailBatch::covering(range, appended_at, rows);
+        self.push(TailBatch::covering(range, appended_at, rows))
+    }
+
+    /// Like [`PartitionLog::append`], for events that were logged as row groups.
+    ///
+    /// # Errors
+    /// As for [`PartitionLog::append`].
+    pub fn append_encoded(
+        &self,
+        first: Offset,
+        appended_at: Time,
+        rows: EncodedRows,
+    ) -> Result<(), StoreError> {
+        self.push(TailBatch::of_encoded(first, appended_at, rows))
+    }
+
+    fn push(&self, mut batch: TailBatch) -> Result<(), StoreError> {
+        let (first, appended_at) = (batch.first, batch.appended_at);
         let mut state = self.state.lock();
         if batch.end() <= state.sealed_end {
             return Ok(());
@@ -549,10 +564,7 @@ impl PartitionView {
     #[must_use]
     pub fn newest_event_time(&self, column: &str) -> Option<Time> {
         let sealed = self.segments.iter().filter_map(|segment| Some(segment.event_times?.1));
-        let unsealed = self.tail.iter().filter_map(|batch| {
-            let times = batch.rows.column_by_name(column)?;
-            arrow::compute::max(times.as_primitive_opt::<TimestampMicrosecondType>()?).map(Time)
-        });
+        let unsealed = self.tail.iter().filter_map(|batch| batch.newest(column));
         sealed.chain(unsealed).max()
     }
 

@@ -12,11 +12,13 @@ use std::sync::{Arc, OnceLock};
 
 use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::time::Time;
-use alluvium_formats::columns::offsets;
+use alluvium_formats::columns::{offsets, with_hidden};
 use alluvium_formats::layout::{Layout, LayoutError, version_of};
 use arrow::array::{Array, ArrayRef, AsArray, BinaryViewArray, RecordBatch, StringViewArray};
 use arrow::compute::concat_batches;
-use arrow::datatypes::DataType;
+use arrow::datatypes::{DataType, TimestampMicrosecondType};
+
+use crate::segment::EncodedRows;
 
 /// A batch with this many rows is settled. This is the batch size of scans.
 const SETTLED_ROWS: usize = 4_096;
@@ -42,11 +44,12 @@ pub struct TailBatch {
     end: Offset,
     /// The append time of the oldest row.
     pub appended_at: Time,
-    /// The rows.
-    pub rows: RecordBatch,
+    /// The rows. If they were logged as row groups, the first reader decodes them.
+    rows: OnceLock<RecordBatch>,
+    encoded: Option<EncodedRows>,
     /// The same rows in the scan schema of the first reader that needs them, with its version.
     scan: OnceLock<(u32, RecordBatch)>,
-    /// Memory used by the rows.
+    /// Memory used by the rows, or reserved for decoding them.
     pub bytes: u64,
     /// Individual columns converted to their scan types, computed on demand and indexed by column.
     scan_columns: OnceLock<Box<[OnceLock<ArrayRef>]>>,
@@ -96,7 +99,47 @@ impl TailBatch {
         let Range { start: first, end } = range;
         let bytes = rows_bytes(&rows);
         let (scan, scan_columns) = (OnceLock::new(), OnceLock::new());
-        TailBatch { first, end, appended_at, rows, scan, bytes, scan_columns }
+        let (rows, encoded) = (rows.into(), None);
+        TailBatch { first, end, appended_at, rows, encoded, scan, bytes, scan_columns }
+    }
+
+    /// Wraps rows that were logged as row groups.
+    pub(crate) fn of_encoded(first: Offset, appended_at: Time, rows: EncodedRows) -> TailBatch {
+        let end = first.advance(rows.row_count());
+        let bytes = rows.memory_bytes() + rows.row_count() * 2 * size_of::<i64>() as u64;
+        let (encoded, (rows, scan, scan_columns)) = (Some(rows), Default::default());
+        TailBatch { first, end, appended_at, rows, encoded, scan, bytes, scan_columns }
+    }
+
+    /// Returns the rows.
+    #[must_use]
+    pub fn rows(&self) -> &RecordBatch {
+        self.rows.get_or_init(|| {
+            let encoded = self.encoded.as_ref().expect("a batch has rows in one of two forms");
+            with_hidden(&encoded.decode(), self.first, self.appended_at)
+        })
+    }
+
+    /// Returns the row groups, if the rows were logged as such.
+    pub(crate) fn encoded(&self) -> Option<&EncodedRows> {
+        self.encoded.as_ref()
+    }
+
+    pub(crate) fn row_count(&self) -> usize {
+        self.encoded().map_or_else(|| self.rows().num_rows(), |rows| rows.row_count() as usize)
+    }
+
+    fn version(&self) -> u32 {
+        self.encoded().map_or_else(|| version_of(self.rows().schema_ref()), EncodedRows::version)
+    }
+
+    /// Returns the highest value of a timestamp column.
+    pub(crate) fn newest(&self, column: &str) -> Option<Time> {
+        let times = match self.encoded() {
+            Some(encoded) => encoded.statistics(column)?.max.as_ref()?,
+            None => self.rows().column_by_name(column)?,
+        };
+        arrow::compute::max(times.as_primitive_opt::<TimestampMicrosecondType>()?).map(Time)
     }
 
     /// Returns the offset after the range.
@@ -107,7 +150,7 @@ impl TailBatch {
 
     /// Returns true if some offset of the range has no row.
     pub(crate) fn has_gaps(&self) -> bool {
-        self.end.since(self.first) != self.rows.num_rows() as u64
+        self.end.since(self.first) != self.row_count() as u64
     }
 
     /// Returns the rows in the scan schema of `layout`. The conversion is usually cached.
@@ -120,7 +163,7 @@ impl TailBatch {
         {
             return Ok(rows.clone());
         }
-        let rows = layout.to_scan(&self.rows, partition)?;
+        let rows = layout.to_scan(self.rows(), partition)?;
         self.scan.get_or_init(|| (layout.version(), rows.clone()));
         Ok(rows)
     }
@@ -132,33 +175,33 @@ impl TailBatch {
             return None;
         }
         if self.has_gaps() {
-            return Some(offsets::within(&self.rows, start..end));
+            return Some(offsets::within(self.rows(), start..end));
         }
         let skipped = usize::try_from(start.since(self.first)).expect("inside the batch");
         let kept = usize::try_from(end.since(start)).expect("inside the batch");
-        Some(self.rows.slice(skipped, kept))
+        Some(self.rows().slice(skipped, kept))
     }
 
     /// Returns a slice of the column at `index` in its scan type. The conversion is usually cached
     /// for all readers.
     pub(crate) fn scan_column(&self, index: usize, skipped: usize, row_count: usize) -> ArrayRef {
-        let column = self.rows.column(index);
+        let column = self.rows().column(index);
         if scan_type(column.data_type()) == *column.data_type() {
             return column.slice(skipped, row_count);
         }
         // A frequent reader needs only a few new rows at the end of a concatenated batch, so
         // convert just those.
-        if row_count < self.rows.num_rows() / 2 {
+        if row_count < self.row_count() / 2 {
             return to_view(&column.slice(skipped, row_count));
         }
         let columns = self
             .scan_columns
-            .get_or_init(|| (0..self.rows.num_columns()).map(|_| OnceLock::new()).collect());
+            .get_or_init(|| (0..self.rows().num_columns()).map(|_| OnceLock::new()).collect());
         columns[index].get_or_init(|| to_view(column)).slice(skipped, row_count)
     }
 
     fn is_settled(&self) -> bool {
-        settles(self.rows.num_rows(), self.bytes)
+        self.encoded.is_some() || settles(self.row_count(), self.bytes)
     }
 
     /// Returns the size class. Only batches of the same class are compacted together.
@@ -166,7 +209,7 @@ impl TailBatch {
         if self.is_settled() {
             return Class::Settled;
         }
-        match self.rows.num_rows() {
+        match self.row_count() {
             ..FAN_IN => Class::Tiny,
             FAN_IN..LAST_CLASS_ROWS => Class::Small,
             LAST_CLASS_ROWS.. => Class::Last,
@@ -239,8 +282,7 @@ impl TailBuilder {
     /// Settles all batches if `next` has another schema version, since they cannot be concatenated
     /// with it.
     fn settle_before(&mut self, next: &TailBatch) {
-        let version = |batch: &TailBatch| version_of(batch.rows.schema_ref());
-        if self.open.last().is_some_and(|last| version(last) != version(next)) {
+        if self.open.last().is_some_and(|last| last.version() != next.version()) {
             self.settled = self.open.len();
         }
     }
@@ -255,7 +297,7 @@ impl TailBuilder {
             let class = last.class();
             let count = self.run(|before| before.class() == class);
             let run = &self.open[self.open.len() - count..];
-            let rows = run.iter().map(|batch| batch.rows.num_rows()).sum();
+            let rows = run.iter().map(|batch| batch.row_count()).sum();
             let is_enough = settles(rows, run.iter().map(|batch| batch.bytes).sum());
             let is_due = match class {
                 Class::Tiny | Class::Small => is_enough || FAN_IN <= count,
@@ -275,10 +317,10 @@ impl TailBuilder {
         }
         let at = self.open.len() - count;
         let parts = &self.open[at..];
-        let schema = parts[0].rows.schema();
+        let schema = parts[0].rows().schema();
         // Concatenation fails only for columns over 2 GiB, and batches that large are settled. If
         // it fails anyway, the batches stay separate.
-        let Ok(rows) = concat_batches(&schema, parts.iter().map(|part| &part.rows)) else {
+        let Ok(rows) = concat_batches(&schema, parts.iter().map(|part| part.rows())) else {
             return false;
         };
         let appended_at = parts.iter().map(|part| part.appended_at).min().unwrap_or_default();
@@ -380,7 +422,7 @@ mod tests {
 
     fn numbers(tail: &Tail) -> Vec<i64> {
         let column = |batch: &Arc<TailBatch>| {
-            batch.rows.column(0).as_primitive::<Int64Type>().values().to_vec()
+            batch.rows().column(0).as_primitive::<Int64Type>().values().to_vec()
         };
         tail.iter().flat_map(column).collect()
     }
@@ -407,7 +449,7 @@ mod tests {
         for size in [15, 63, 166, 250, 2_500, 4_095] {
             let mut builder = TailBuilder::default();
             (0..100_000 / size).for_each(|index| builder.push(batch(index * size, size)));
-            let most = builder.tail().iter().map(|batch| batch.rows.num_rows()).max().unwrap();
+            let most = builder.tail().iter().map(|batch| batch.row_count()).max().unwrap();
             assert!((SETTLED_ROWS..2 * SETTLED_ROWS).contains(&most), "{most} rows of {size}");
         }
     }

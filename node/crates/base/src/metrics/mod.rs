@@ -126,6 +126,8 @@ pub struct Gauges {
     pub segments_cut: Gauge,
     /// Segment merges since the node started.
     pub segments_merged: Gauge,
+    /// Events that were sealed without being encoded again.
+    pub events_sealed_by_copy: Gauge,
     /// 1 while `/readyz` succeeds.
     pub ready: Gauge,
     /// Members of the cluster.
@@ -320,6 +322,11 @@ impl Metrics {
             "segments_merged",
             "Segment merges since the node started",
             gauges.segments_merged.clone(),
+        );
+        registry.register(
+            "events_sealed_by_copy",
+            "Events of large loads that were sealed without being encoded again",
+            gauges.events_sealed_by_copy.clone(),
         );
     }
 

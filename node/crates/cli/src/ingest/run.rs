@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use alluvium_base::clock::{self, Stopwatch};
 use alluvium_client::Client;
-use alluvium_client::appender::{Ack, AppendFailed, Appender, Batch};
+use alluvium_client::appender::{Ack, AppendFailed, Appender, Batch, WINDOW_BATCHES};
 use alluvium_core::meta::anonymous_producer_name;
 
 use super::args::IngestArgs;
@@ -19,6 +19,9 @@ use super::target::Target;
 use crate::error::CliError;
 use crate::status::format_count;
 
+/// The size of the files from which their batches are sent as a large load.
+const LOAD_BYTES_MIN: u64 = 8 << 20;
+
 /// Appends the rows of the files to the stream, and returns a summary.
 pub async fn append(
     client: &Client,
@@ -29,7 +32,7 @@ pub async fn append(
     // A run without a name cannot be resumed, but it still needs producers to deduplicate retries.
     let anonymous = || anonymous_producer_name(clock::random_id());
     let name = args.producer.clone().unwrap_or_else(anonymous);
-    let producer = client.open_producer(&name, &target.name).await?;
+    let (producer, last_partial) = client.open_loader(&name, &target.name).await?;
     let table = args.dead_letters.as_ref().or(target.schema.input().dead_letters.as_ref());
     let dead_letters = table.map(|table| {
         let named = |_| format!("dead-letters.{}.{}", producer.producer_id, target.id);
@@ -41,15 +44,24 @@ pub async fn append(
         true => Position::from_number(number).unchecked(),
         false => Position::from_number(number),
     };
+    let is_load = files.bytes_total().is_some_and(|bytes| LOAD_BYTES_MIN <= bytes)
+        && args.rate.is_none()
+        && !target.schema.is_table();
     let input = Input::new(files, target.schema);
     let appender = Appender::new(client, &target.name, producer);
+    let appender = if is_load { appender.loading() } else { appender };
+    // Only a load leaves more partial batches than a partition remembers.
+    let partial_load = last_partial
+        .map(|(sequence, end)| (sequence + 1 - producer.next_sequence, stored(end)))
+        .filter(|(count, _)| (WINDOW_BATCHES as u64) < *count);
     let mut run = Run {
         progress: Progress::new(&target.name, input.bytes_total(), args.quiet),
         batches: Batches::new(input, args.batch_rows, args.producer.is_some()),
         stalls: StallReporter::new(client.addr(), appender.trouble()),
         appender,
         dead_letters,
-        partial_batch_end: producer.next_position.map(stored),
+        partial_batch_end: producer.next_position.map(stored).filter(|_| partial_load.is_none()),
+        partial_load,
         watch: Stopwatch::start(),
         rate: args.rate,
         has_noticed: false,
@@ -87,6 +99,8 @@ struct Run {
     stalls: StallReporter,
     /// The end of the next batch, if some partitions already hold it.
     partial_batch_end: Option<Position>,
+    /// The number and the end of the next batches, if some partitions hold them from a load.
+    partial_load: Option<(u64, Position)>,
     watch: Stopwatch,
     /// The rate limit in rows per second.
     rate: Option<u64>,
@@ -153,6 +167,10 @@ impl Run {
     async fn send_all(&mut self, name: &str, first: u64) -> Result<StopReason, CliError> {
         let mut sequence = first;
         let begin = self.batches.position();
+        for (encoded, position) in self.repeat_partial_load(name).await? {
+            self.send(encoded, sequence, position).await?;
+            sequence += 1;
+        }
         loop {
             self.throttle(self.batches.position() - begin).await;
             let encoded = match self.next_batch().await {
@@ -166,14 +184,48 @@ impl Run {
             {
                 return Err(input_mismatch(name, held));
             }
-            let (number, event_count) = (position.to_number(), encoded.event_count);
-            let batch = Batch { sequence, position: number, event_count };
-            self.progress.sent(position.rows, self.batches.input().bytes_read());
-            let append = self.appender.append(batch, encoded.into_rows());
-            let appended = self.stalls.watch(&self.progress, append).await;
-            self.acked(appended)?;
+            self.send(encoded, sequence, position).await?;
             sequence += 1;
         }
+    }
+
+    async fn send(
+        &mut self,
+        encoded: EncodedBatch,
+        sequence: u64,
+        position: Position,
+    ) -> Result<(), CliError> {
+        let (number, event_count) = (position.to_number(), encoded.event_count);
+        let batch = Batch { sequence, position: number, event_count };
+        self.progress.sent(position.rows, self.batches.input().bytes_read());
+        let append = self.appender.append(batch, encoded.into_rows());
+        let appended = self.stalls.watch(&self.progress, append).await;
+        self.acked(appended).map(drop)
+    }
+
+    /// Returns the batches that some partitions hold from an earlier load, each with its end. Only
+    /// the end of the last is known, so none is sent before that has been compared.
+    async fn repeat_partial_load(
+        &mut self,
+        name: &str,
+    ) -> Result<Vec<(EncodedBatch, Position)>, CliError> {
+        let mut batches = Vec::new();
+        let Some((count, held)) = self.partial_load.take() else { return Ok(batches) };
+        let mean_rows = held.rows.saturating_sub(self.batches.position()).div_ceil(count);
+        while (batches.len() as u64) < count && self.batches.position() < held.rows {
+            let Some(encoded) = self.next_batch().await? else { break };
+            batches.push((encoded, self.position()?));
+        }
+        let position = self.position()?;
+        if batches.len() as u64 != count || position.rows != held.rows {
+            return Err(CliError::Failed(format!(
+                "some partitions hold {count} batches of about {} rows from an earlier run of \
+                 producer {name}, and this run's batches end at other rows. Nothing was appended; \
+                 repeat that run with the same input and the same --batch-rows",
+                format_count(mean_rows)
+            )));
+        }
+        if held.fits(position) { Ok(batches) } else { Err(input_mismatch(name, held)) }
     }
 
     /// Returns the next batch, once the bad rows up to its end are stored.

@@ -150,6 +150,8 @@ pub const SHARED_STATE: u32 = 11;
 
 /// From this version on, the shards of a view exchange rows, and their number can change.
 pub const STAGES: u32 = 11;
+/// From this version on, the events of a large load are logged as row groups.
+pub const ENCODED_LOADS: u32 = 11;
 /// From this version on, `JSONB` is a type of its own.
 pub const JSONB: u32 = 11;
 /// From this version on, the catalog has functions.

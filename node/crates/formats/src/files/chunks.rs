@@ -61,6 +61,9 @@ impl Draft {
     /// Turns accepted rows into bad ones. Their positions are given as distinct, ascending 1-based
     /// indices among the accepted rows.
     pub fn retract(&mut self, bad_rows: Vec<BadRow>) {
+        if bad_rows.is_empty() {
+            return;
+        }
         let mut bad_rows = bad_rows.into_iter().peekable();
         let mut number = 0;
         self.positions.retain(|&position| {

@@ -223,7 +223,8 @@ async fn send(
         let (reply, answer) = oneshot::channel();
         let handle = &served.partitions[number.0 as usize];
         let span = trace::part(batch, number);
-        let sent = handle.append(part_message(routing, None, Some(rows), permit, reply, span));
+        let sent =
+            handle.append(part_message(routing, None, Some(rows), permit, reply, span, false));
         answers.push((number, sent.map(|()| answer)));
     }
     placed.resize(served.partitions.len(), None);

@@ -157,6 +157,11 @@ impl Ingest {
         self.budget_units * UNIT_BYTES
     }
 
+    /// Returns true if at least half of the append budget is free.
+    pub fn has_spare_budget(&self) -> bool {
+        self.budget_units / 2 <= self.budget.available_permits()
+    }
+
     /// Acquires a permit from the append budget without waiting. Fails if the budget or the
     /// caller's quota is exhausted.
     pub fn admit(
@@ -336,6 +341,16 @@ impl Split {
     /// Dispatches the parts in call order. The ack is awaited separately, so that a producer can
     /// pipeline its batches.
     pub fn hand_over(self, permit: Permit) -> Result<PendingAppend, AppendError> {
+        self.hand_over_in_load(permit, false)
+    }
+
+    /// Like [`Split::hand_over`]. If the batch `is_followed` by more of a large load, its
+    /// partitions wait for those and log them together.
+    pub fn hand_over_in_load(
+        self,
+        permit: Permit,
+        is_followed: bool,
+    ) -> Result<PendingAppend, AppendError> {
         let Split { stream, stamp, event_count, notice, parts: split, placement } = self;
         let routing = stream.stream.definition.routing();
         let ticket = stream.ticket();
@@ -346,7 +361,7 @@ impl Split {
             let (reply, answer) = oneshot::channel();
             parts.push(PendingPart { partition, rows: rows.clone(), answer });
             let span = trace::part(&batch, partition);
-            messages.push(part_message(routing, stamp, rows, &permit, reply, span));
+            messages.push(part_message(routing, stamp, rows, &permit, reply, span, is_followed));
         }
         for (place, (part, message)) in parts.iter().zip(messages).enumerate() {
             let handed_over = stream.partitions[part.partition.0 as usize].append(message);
@@ -426,8 +441,15 @@ impl PendingAppend {
             if follows && matches!(outcome, Ok(PartOutcome::OutOfSequence { .. })) {
                 let (reply, answer) = oneshot::channel();
                 let span = trace::part(&trace::current(), partition);
-                let again =
-                    part_message(routing, self.stamp, rows.clone(), &self.permit, reply, span);
+                let again = part_message(
+                    routing,
+                    self.stamp,
+                    rows.clone(),
+                    &self.permit,
+                    reply,
+                    span,
+                    false,
+                );
                 outcome = match self.stream.partitions[partition.0 as usize].append(again) {
                     Ok(()) => answer.await.unwrap_or(Err(AppendError::Lost)),
                     Err(error) => Err(error),

@@ -61,11 +61,13 @@ pub(super) fn part_message(
     permit: &Permit,
     reply: PartReply,
     span: Span,
+    is_followed: bool,
 ) -> Append {
     let event_count = rows.as_ref().map_or(0, RecordBatch::num_rows);
-    let early = rows.as_ref().filter(|rows| ENCODE_EARLY_ROWS_MIN <= rows.num_rows());
+    let early =
+        rows.as_ref().filter(|rows| !is_followed && ENCODE_EARLY_ROWS_MIN <= rows.num_rows());
     let payload = early.map(rows::encode_payload);
     let event_count = u32::try_from(event_count).expect("a batch holds fewer than 2^32 events");
     let part = Part { producer: stamp, event_count };
-    Append { routing, payload, span, ..Append::new(part, rows, permit.clone(), reply) }
+    Append { routing, payload, span, is_followed, ..Append::new(part, rows, permit.clone(), reply) }
 }

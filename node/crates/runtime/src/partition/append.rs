@@ -25,12 +25,14 @@ use alluvium_core::replica::{Input, LogPosition, Reply};
 use alluvium_core::stream::Survive;
 use alluvium_formats::rows;
 use alluvium_formats::{columns, layout};
+use alluvium_store::EncodedRows;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tracing::Span;
 
 use super::PartitionActor;
+use super::gathering::{Gathering, Run};
 use crate::error::AppendError;
 
 /// A permit from the append budget, shared by the parts of a batch and released when all complete.
@@ -62,6 +64,8 @@ pub struct Append {
     pub span: Span,
     /// The keys of the events, once the writer has compared them with those of transactions.
     pub held_keys: Vec<u64>,
+    /// True if the part is of a large load, and its producer sends the next without waiting.
+    pub is_followed: bool,
 }
 
 /// The source of a part, which determines its handling if this node is not the owner.
@@ -93,6 +97,7 @@ impl Append {
             span,
             routing: Routing::default(),
             held_keys: Vec::new(),
+            is_followed: false,
         }
     }
 
@@ -157,6 +162,8 @@ const WATCH_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub struct Appends {
     pending: VecDeque<Append>,
+    /// Each producer's parts in here come after its pending ones.
+    pub(super) gathering: Gathering,
     in_flight: BTreeMap<RequestId, InFlight>,
     /// Entries proposed under a leadership that has ended. The log will show their outcome.
     followed: BTreeMap<RequestId, InFlight>,
@@ -198,12 +205,21 @@ impl Appends {
     pub(super) fn count(&self) -> usize {
         let entries = self.in_flight.values().chain(self.followed.values());
         let proposed = entries.map(|entry| entry.parts.iter().flatten().count());
-        self.pending.len() + proposed.sum::<usize>()
+        self.pending.len() + self.gathering.count() + proposed.sum::<usize>()
     }
 
     /// Removes and returns the parts that have not been proposed.
     pub(super) fn take_pending(&mut self) -> VecDeque<Append> {
+        self.pending.extend(self.gathering.take_all());
         std::mem::take(&mut self.pending)
+    }
+
+    /// Removes the next run of a load, if nothing holds it back.
+    fn take_run(&mut self) -> Option<Run> {
+        let (has_room, pending) = (self.has_room(), &self.pending);
+        self.gathering.take_ready(|run| {
+            run.encoded.is_none() || has_room && !pending.iter().any(|it| run.shares_producer(it))
+        })
     }
 
     /// Returns the part that is proposed next.
@@ -281,8 +297,11 @@ impl Appends {
 
     /// True if parts are pending and the in-flight limits allow another entry.
     fn may_propose(&self) -> bool {
-        !self.pending.is_empty()
-            && self.in_flight.len() < ENTRIES_IN_FLIGHT_MAX
+        !self.pending.is_empty() && self.has_room()
+    }
+
+    fn has_room(&self) -> bool {
+        self.in_flight.len() < ENTRIES_IN_FLIGHT_MAX
             && self.in_flight.values().map(|entry| entry.bytes).sum::<usize>() < IN_FLIGHT_BYTES_MAX
     }
 
@@ -327,7 +346,11 @@ impl Handler<Append> for PartitionActor {
             Origin::Client | Origin::Peer => {}
         }
         self.record_exempt_if_due(ctx);
-        self.appends.pending.push_back(append);
+        if self.gathers(&append) {
+            self.gather(append, ctx);
+        } else {
+            self.appends.pending.push_back(append);
+        }
         self.propose_pending(ctx);
     }
 }
@@ -339,15 +362,21 @@ impl PartitionActor {
         let is_suspended = self.is_suspended();
         if is_suspended
             || self.shell.is_transferring_leadership()
-            || self.appends.pending.is_empty()
+            || self.appends.pending.is_empty() && self.appends.gathering.is_empty()
         {
             return;
         }
         if !self.shell.leads() {
-            for append in std::mem::take(&mut self.appends.pending) {
+            for append in self.appends.take_pending() {
                 self.forward_or_redirect(append);
             }
             return;
+        }
+        while let Some(Run { parts, encoded, .. }) = self.appends.take_run() {
+            match encoded.filter(|rows| self.log.layout().enforced_from() <= rows.version()) {
+                Some(rows) => self.propose_payload(parts, None, rows.payload().clone(), ctx),
+                None => self.appends.pending.extend(parts),
+            }
         }
         self.refuse_unchecked();
         let is_due = self.appends.is_due();
@@ -384,7 +413,6 @@ impl PartitionActor {
     }
 
     fn propose_entry(&mut self, taken: Vec<Append>, ctx: &mut Context<Self>) {
-        let parts = taken.iter().map(|append| append.part).collect();
         let batches: Vec<_> = taken.iter().filter_map(|append| append.rows.clone()).collect();
         let (rows, payload) = if 1 < batches.len() {
             let rows = rows::concat(&batches[0].schema(), &batches);
@@ -394,6 +422,18 @@ impl PartitionActor {
             let lone = taken.iter().find(|append| append.rows.is_some());
             (batches.into_iter().next(), lone.map(Append::payload).unwrap_or_default())
         };
+        self.propose_payload(taken, rows, payload, ctx);
+    }
+
+    /// Proposes parts as one entry. `rows` are the events of the payload, if they are at hand.
+    fn propose_payload(
+        &mut self,
+        taken: Vec<Append>,
+        rows: Option<RecordBatch>,
+        payload: Bytes,
+        ctx: &mut Context<Self>,
+    ) {
+        let parts = taken.iter().map(|append| append.part).collect();
         let bytes = payload.len();
         let appended_at = self.peers.cluster().clock().now();
         let command = partition::Append { appended_at, parts, payload }.routed(taken[0].routing);
@@ -419,7 +459,13 @@ impl PartitionActor {
             }
             None => (None, Vec::new()),
         };
-        if appended.first < appended.end {
+        if let Some(encoded) = encoded_rows(appended).filter(|it| is_whole(appended, it)) {
+            self.metrics.append_applied(encoded.row_count());
+            self.log
+                .append_encoded(appended.first, appended.appended_at, encoded)
+                .expect("applied events follow each other");
+            self.advanced.send_replace(appended.end);
+        } else if appended.first < appended.end {
             let rows = rows.unwrap_or_else(|| self.decode(appended));
             let kept = match appended.kept.as_slice() {
                 [whole] if whole.len() == rows.num_rows() => rows,
@@ -455,6 +501,9 @@ impl PartitionActor {
             let none = RecordBatch::new_empty(self.log.layout().segment().clone());
             let own = Vec::from_iter(0..none.num_columns() - 2);
             return none.project(&own).expect("these are columns of the segment");
+        }
+        if let Some(encoded) = encoded_rows(appended) {
+            return encoded.decode();
         }
         self.log
             .layout()
@@ -575,10 +624,23 @@ impl PartitionActor {
                 let _ = part.reply.send(Err(AppendError::Lost));
             }
         }
-        for part in std::mem::take(&mut self.appends.pending) {
+        for part in self.appends.take_pending() {
             self.forward_or_redirect(part);
         }
     }
+}
+
+/// Returns the events of an entry that has them as row groups.
+fn encoded_rows(appended: &Appended) -> Option<EncodedRows> {
+    let parsed =
+        EncodedRows::is_in(&appended.payload).then(|| EncodedRows::parse(&appended.payload));
+    parsed.transpose().expect("a payload that passed its checksum was encoded by this code")
+}
+
+/// True if all events of an entry were appended, at consecutive offsets.
+fn is_whole(appended: &Appended, rows: &EncodedRows) -> bool {
+    let kept: u64 = appended.kept.iter().map(|range| range.len() as u64).sum();
+    kept == rows.row_count() && kept == appended.end.since(appended.first)
 }
 
 /// The row count from which a part is encoded before it reaches its partition. Smaller parts are

@@ -9,6 +9,7 @@ mod boundaries;
 mod changes;
 mod closing;
 pub mod forward;
+mod gathering;
 mod handle;
 mod handover;
 mod holds;

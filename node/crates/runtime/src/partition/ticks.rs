@@ -40,6 +40,7 @@ impl PartitionActor {
     fn has_nothing_to_do(&self) -> bool {
         self.shell.hibernates()
             && !self.appends.is_followed()
+            && self.appends.gathering.is_empty()
             && self.can_sealing_wait()
             && self.leaving.is_idle()
             && self.is_in_place()

@@ -450,7 +450,7 @@ pub fn part_request(
         position: stamp.position,
     });
     let (group, event_count) = (group.0, part.event_count);
-    proto::PartRequest { to, group, stamp, event_count, payload, traceparent: None, routing: 0 }
+    proto::PartRequest { to, group, stamp, event_count, payload, ..proto::PartRequest::default() }
 }
 
 /// Decodes the metadata of a forwarded sub-batch.

@@ -390,13 +390,23 @@ pub struct PartPermit<'a> {
 }
 
 impl PartPermit<'_> {
-    /// Sends a part with its trace context.
-    pub fn send(self, part: &Part, routing: Routing, payload: Bytes, span: &Span) {
+    /// Sends a part with its trace context. It `is_followed` if more of a large load are to come.
+    pub fn send(
+        self,
+        part: &Part,
+        routing: Routing,
+        payload: Bytes,
+        span: &Span,
+        is_followed: bool,
+    ) {
         let PartSender { peers, owner, group, .. } = self.sender;
         let to = Some(peers.addressed(*owner));
-        let traceparent = trace::traceparent(span);
-        let request = convert::part_request(to, *group, part, payload);
-        self.permit.send(proto::PartRequest { traceparent, routing: routing.0, ..request });
+        self.permit.send(proto::PartRequest {
+            traceparent: trace::traceparent(span),
+            routing: routing.0,
+            is_followed,
+            ..convert::part_request(to, *group, part, payload)
+        });
     }
 }
 

@@ -21,6 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::{Instrument, Span};
 
 use super::convert::{self, AppendCall};
+use super::load_groups::{self, LoadGroup};
 use super::{batch_parts, is_only_here, requester, status, traceparent};
 
 /// The maximum unacknowledged batches per `AppendStream` call. A partition remembers this many
@@ -59,13 +60,19 @@ impl Ingest for IngestService {
         let stream = writable(&self.node, &requester, request.stream).await?;
         let opened = self.node.appends.open_producer(&request.name, &stream).await;
         let opened = opened.map_err(|error| status::producer_status(&error))?;
-        Ok(Response::new(proto::OpenProducerResponse {
+        let mut response = Response::new(proto::OpenProducerResponse {
             producer_id: opened.id.0,
             epoch: opened.epoch.0,
             next_sequence: opened.next.0,
             position: opened.position,
             next_position: opened.next_position,
-        }))
+        });
+        if let Some(position) = opened.end_position {
+            let value = format!("{}:{position}", opened.end.0 - 1).parse();
+            let value = value.expect("digits are valid metadata");
+            response.metadata_mut().insert(alluvium_proto::LAST_PARTIAL_HEADER, value);
+        }
+        Ok(response)
     }
 
     async fn append(
@@ -90,14 +97,17 @@ impl Ingest for IngestService {
     ) -> Result<Response<ResponseStream>, Status> {
         // The response channel is the window. While it is full, no further batch is read, and
         // HTTP/2 flow control applies backpressure to the client.
-        let (responses, taken) = mpsc::channel(WINDOW_BATCHES);
-        let (started, pending) = mpsc::channel(WINDOW_BATCHES);
+        let is_load = load_groups::is_announced(&request);
+        let window = if is_load { alluvium_proto::LOAD_WINDOW_BATCHES } else { WINDOW_BATCHES };
+        let (responses, taken) = mpsc::channel(window);
+        let (started, pending) = mpsc::channel(window);
         let context = CallContext {
             requester: requester(&request),
             routing: routing(&request),
             traceparent: traceparent(&request).map(str::to_owned),
             has_parts: batch_parts::are_announced(&request),
             joining: Arc::clone(&self.joining),
+            load: is_load.then(|| LoadGroup::new(self.node.appends.pending_bytes_max())),
         };
         let node = self.node.clone();
         tokio::spawn(read_batches(node.clone(), context, request.into_inner(), responses, started));
@@ -151,11 +161,13 @@ struct CallContext {
     /// True if a message without rows begins a batch in parts.
     has_parts: bool,
     joining: Arc<Semaphore>,
+    /// The present group of batches, if the call is a large load.
+    load: Option<LoadGroup>,
 }
 
 async fn read_batches(
     node: Arc<Node>,
-    context: CallContext,
+    mut context: CallContext,
     mut requests: Streaming<proto::AppendRequest>,
     responses: mpsc::Sender<BatchResponse>,
     in_flight: mpsc::Sender<InFlight>,
@@ -164,6 +176,7 @@ async fn read_batches(
         // A batch is read only once there is a slot for its response.
         let slot = tokio::time::timeout(UNREAD_TIMEOUT, responses.clone().reserve_owned()).await;
         let Ok(Ok(slot)) = slot else { return };
+        load_groups::await_room(&node, || in_flight.max_capacity() - in_flight.capacity()).await;
         let request = match requests.message().await {
             Ok(Some(request)) => request,
             Ok(None) => return,
@@ -176,7 +189,8 @@ async fn read_batches(
         };
         let span =
             trace::call("alluvium.v1.Ingest/AppendStream", || context.traceparent.as_deref());
-        let submitted = submit(&node, &context, request, &mut requests).instrument(span.clone());
+        let submitted =
+            submit(&node, &mut context, request, &mut requests).instrument(span.clone());
         let batch = tokio::select! {
             biased;
             batch = submitted => batch,
@@ -193,7 +207,7 @@ async fn read_batches(
 
 async fn submit(
     node: &Node,
-    context: &CallContext,
+    context: &mut CallContext,
     request: proto::AppendRequest,
     requests: &mut Streaming<proto::AppendRequest>,
 ) -> Result<(String, Submitted), Status> {
@@ -208,8 +222,11 @@ async fn submit(
     let AppendCall { stream, stamp, rows, byte_count } = call;
     let stream = writable(node, &context.requester, stream).await?;
     let routing = context.routing;
+    // The client waits for the ack of its first batch.
+    let is_later = stamp.is_some_and(|stamp| stamp.sequence.0 != 0);
+    let is_followed = is_later && context.load.as_mut().is_some_and(|group| group.add(byte_count));
     let request = AppendRequest { by: &context.requester, stream: &stream, stamp, rows, routing };
-    match node.appends.submit(request, byte_count).await {
+    match node.appends.submit(request, byte_count, is_followed).await {
         Ok(submitted) => Ok((stream, submitted)),
         // The call was sent to the wrong node, so it fails as a whole.
         Err(error) => Err(status::not_here_status(&error)),

@@ -29,7 +29,7 @@ use super::{cuts, fragment, queries, sender};
 use crate::grpc::traceparent;
 
 /// The maximum unacknowledged sub-batches per forwarding stream.
-const PARTS_WAITING_MAX: usize = 64;
+const PARTS_WAITING_MAX: usize = 256;
 
 /// The maximum bytes of forwarded sub-batches in flight per stream.
 const STREAM_BYTES_MAX: usize = 64 << 20;
@@ -616,7 +616,12 @@ fn submit_part(
     };
     let span = trace::for_node("take a part", request.traceparent.as_deref());
     let append = Append::received(part, rows, request.payload, Arc::new(permit), reply);
-    let append = Append { span, routing: Routing(request.routing), ..append };
+    let append = Append {
+        span,
+        routing: Routing(request.routing),
+        is_followed: request.is_followed,
+        ..append
+    };
     debug_assert_eq!(append.origin, Origin::Peer);
     partition.append_here(append)
 }

@@ -46,6 +46,8 @@ pub struct Input {
     pub is_replicated: bool,
     /// The partition that gets the rows if the stream has no key, unless any may.
     pub partition: Option<u32>,
+    /// True for a batch of a large load whose client sends the next without waiting for the ack.
+    pub is_followed: bool,
 }
 
 impl From<ClientRows> for Input {
@@ -60,6 +62,7 @@ impl From<ClientRows> for Input {
             is_internal: false,
             is_replicated: false,
             partition: None,
+            is_followed: false,
         }
     }
 }

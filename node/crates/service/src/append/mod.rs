@@ -249,6 +249,7 @@ impl AppendService {
 
     /// Waits for capacity and hands a batch of `byte_count` bytes to its partitions, in the order
     /// of calls. [`Self::acknowledged`] waits for the outcome, so a client can pipeline batches.
+    /// `is_followed` is as in [`Input`].
     ///
     /// # Errors
     /// With [`Routing::LocalOnly`], if another node owns one of the batch's partitions.
@@ -256,6 +257,7 @@ impl AppendService {
         &self,
         request: AppendRequest<'_>,
         byte_count: usize,
+        is_followed: bool,
     ) -> Result<Submitted, NotLocalOwner> {
         let AppendRequest { by, stream, stamp, rows, routing } = request;
         let watch = Stopwatch::start();
@@ -263,8 +265,8 @@ impl AppendService {
             self.stream(stream).await?;
             let permit = self.ingest.admit_waiting(&by.user(), byte_count).await?;
             // The stream may have changed during the wait.
-            self.dispatch(by, self.known_stream(stream)?, stamp, &rows.into(), routing, permit)
-                .await
+            let input = Input { is_followed, ..rows.into() };
+            self.dispatch(by, self.known_stream(stream)?, stamp, &input, routing, permit).await
         };
         match pending.await {
             Ok(pending) => Ok(Submitted { pending: Ok(pending), watch }),
@@ -304,7 +306,9 @@ impl AppendService {
             let letters = Letters { stream: &served, table, source: &source, stamp, rows: &bad };
             receipt = Some(Box::pin(self.write_dead_letters(letters, &permit)).await?);
         }
-        let good = HandedOver::of(split.hand_over(permit)?, settlement).await;
+        // A batch with a settlement is awaited before the next is read.
+        let is_followed = input.is_followed && settlement.is_none();
+        let good = HandedOver::of(split.hand_over_in_load(permit, is_followed)?, settlement).await;
         Ok(Dispatched { good, bad: receipt })
     }
 
@@ -421,6 +425,11 @@ impl AppendService {
     /// Refuses a user who is over quota, so that a client which can retry need not wait.
     pub fn check_quota(&self, caller: &Caller) -> Result<(), AppendError> {
         self.ingest.check_quota(caller)
+    }
+
+    /// Returns true if appends in flight hold at most half of what they may.
+    pub fn has_spare_budget(&self) -> bool {
+        self.ingest.has_spare_budget()
     }
 
     /// Returns the number of bytes that appends in flight may hold in total.

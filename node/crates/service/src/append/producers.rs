@@ -47,6 +47,8 @@ pub struct ProducerEpoch {
     pub position: u64,
     /// The source position of batch `next`, if some partition already holds that batch.
     pub next_position: Option<u64>,
+    /// The source position of the batch before `end`, if some partition lacks that batch.
+    pub end_position: Option<u64>,
 }
 
 /// An error from opening a producer or appending one of its batches.
@@ -111,7 +113,9 @@ impl AppendService {
             batches.filter(|batch| batch.sequence == sequence).map(|batch| batch.position).min()
         };
         let position = next.0.checked_sub(1).map(Sequence).and_then(position_of).unwrap_or(0);
-        Ok(ProducerEpoch { id, epoch, next, end, position, next_position: position_of(next) })
+        let next_position = position_of(next);
+        let end_position = (next < end).then(|| Sequence(end.0 - 1)).and_then(position_of);
+        Ok(ProducerEpoch { id, epoch, next, end, position, next_position, end_position })
     }
 
     /// Fences all partitions, and does so again if a new one may have inherited an older epoch.

@@ -31,6 +31,7 @@ impl Node {
         gauges.log_syncs.set(signed(store.sync_micros.count()));
         gauges.log_sync_seconds.set(store.sync_micros.sum() as f64 / 1e6);
         gauges.segments_cut.set(signed(store.segments_sealed.get()));
+        gauges.events_sealed_by_copy.set(signed(store.events_copied.get()));
         gauges.segments_merged.set(signed(store.merges.get()));
         gauges.ready.set(i64::from(self.readiness().is_ok()));
         gauges.partitions_at_risk.set(signed(self.cluster.partitions_at_risk()));

@@ -124,7 +124,11 @@ impl PartitionLog {
                 state.segments = state.segments.iter().chain(&segments).cloned().collect();
             }
             for batch in tail.iter() {
-                state.tail.push(TailBatch::new(batch.first, batch.appended_at, batch.rows.clone()));
+                state.tail.push(TailBatch::new(
+                    batch.first,
+                    batch.appended_at,
+                    batch.rows().clone(),
+                ));
             }
             state.end = end;
         });

@@ -4,7 +4,6 @@
 //! next level, so an event is rewritten about once per factor of four in size. The output replaces
 //! the inputs atomically, both in the manifest and for readers.
 
-use std::io::BufWriter;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -13,22 +12,20 @@ use std::sync::atomic::AtomicBool;
 use alluvium_core::ids::Offset;
 use alluvium_core::schema::topic::TopicOptions;
 use alluvium_formats::layout::Layout;
-use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
-use parquet::bloom_filter::Sbbf;
-use parquet::column::writer::ColumnCloseResult;
 use parquet::file::metadata::ParquetMetaData;
 use rocksdb::WriteBatch;
 
 use super::pacing::Pacer;
 use super::seal;
+use super::splice::{RowGroup, Splicer};
 use crate::error::StoreError;
 use crate::keys;
 use crate::options::SealStep;
 use crate::partition_log::PartitionLog;
-use crate::segment::encode::{Content, Encoder, ROW_GROUP_ROWS, failed, file_schema, properties};
-use crate::segment::file_writer::{HasSpace, SegmentFileWriter, WRITE_BYTES_MAX, finish_file};
+use crate::segment::encode::{Content, Encoder, ROW_GROUP_ROWS};
+use crate::segment::file_writer::HasSpace;
 use crate::segment::schema;
-use crate::segment::{ColumnStatistics, Segment, manifest, pages, statistics};
+use crate::segment::{Segment, manifest, pages};
 
 /// Minimum number of inputs of a merge.
 const INPUTS_MIN: usize = 4;
@@ -270,51 +267,19 @@ fn splice(
     temporary: &Path,
     stopping: &AtomicBool,
 ) -> Result<Content, StoreError> {
-    let group = log.group();
-    let columns: Vec<&[ColumnStatistics]> =
-        inputs.iter().map(|input| input.columns.as_slice()).collect();
-    let Some(columns) = statistics::merge(&columns) else {
-        return Err(log.rows_error("adjacent segments have different columns".into()));
-    };
-    let file = SegmentFileWriter::create(temporary, has_space(log))?;
-    // Columns are copied a few kilobytes at a time, so buffer them to save system calls.
-    let file = BufWriter::with_capacity(WRITE_BYTES_MAX, file);
-    let schema = file_schema(layout.segment());
-    let properties = properties(&schema, layout.filtered()).map_err(failed(group, temporary))?;
-    let options = ArrowWriterOptions::new().with_properties(properties);
-    let (mut writer, _) = ArrowWriter::try_new_with_options(file, schema, options)
-        .and_then(ArrowWriter::into_serialized_writer)
-        .map_err(failed(group, temporary))?;
+    let mut splicer = Splicer::create(log.group(), temporary, layout, has_space(log))?;
     let mut pacer = Pacer::for_maintenance(log.shared());
     for (input, footer) in inputs.iter().zip(footers) {
-        let file = input.open()?;
-        for (index, row_group) in footer.row_groups().iter().enumerate() {
+        let file = &input.open()?;
+        for index in 0..footer.num_row_groups() {
             if stopping.load(std::sync::atomic::Ordering::Relaxed) {
                 return Err(StoreError::Closing);
             }
-            let mut output = writer.next_row_group().map_err(failed(group, temporary))?;
-            for (column, metadata) in row_group.columns().iter().enumerate() {
-                let column_index = footer.column_index().map(|all| all[index][column].clone());
-                let offset_index = footer.offset_index().map(|all| all[index][column].clone());
-                let bloom_filter = Sbbf::read_from_column_chunk(metadata, &file)
-                    .map_err(failed(group, temporary))?;
-                let written = ColumnCloseResult {
-                    bytes_written: u64::try_from(metadata.compressed_size()).unwrap_or(0),
-                    rows_written: u64::try_from(row_group.num_rows()).unwrap_or(0),
-                    metadata: metadata.clone(),
-                    bloom_filter,
-                    column_index,
-                    offset_index,
-                };
-                output.append_column(&file, written).map_err(failed(group, temporary))?;
-                pacer.pause();
-            }
-            output.close().map_err(failed(group, temporary))?;
+            splicer.copy(&[RowGroup { file, footer, index }], &mut pacer)?;
         }
     }
-    writer.finish().map_err(failed(group, temporary))?;
-    let row_count = inputs.iter().map(|input| input.event_count()).sum();
-    finish_file(writer.inner().get_ref(), temporary, row_count, columns)
+    let parts = inputs.iter().map(|input| (input.event_count(), input.columns.as_slice()));
+    splicer.finish(&Vec::from_iter(parts))
 }
 
 fn read_metadata(segment: &Arc<Segment>) -> Result<ParquetMetaData, StoreError> {

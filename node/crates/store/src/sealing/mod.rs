@@ -3,12 +3,14 @@
 //! Suggested reading order:
 //!
 //! - [`seal`] and [`merge`]: the operations that create segments.
+//! - [`contents`] and [`splice`]: the writing of their files.
 //! - [`threads`] and [`pacing`]: their scheduling.
 //! - [`compact`]: the removal of records whose keys have later ones.
 //! - [`tiering`]: uploads, and the replacement of segments with stubs.
 
 mod blanks;
 mod compact;
+mod contents;
 mod erase;
 mod filters;
 pub(crate) mod merge;
@@ -16,6 +18,7 @@ mod pacing;
 mod prefix;
 mod repair;
 pub(crate) mod seal;
+mod splice;
 mod threads;
 pub(crate) mod tiering;
 

@@ -21,16 +21,17 @@ use alluvium_core::meta::cleanup::CompactionPoint;
 use alluvium_core::replica::Checkpoint;
 use alluvium_core::schema::HIDDEN_COLUMNS;
 use alluvium_core::time::Time;
-use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType, Date32Type, TimeUnit, TimestampMicrosecondType};
 use rocksdb::WriteBatch;
 
+use super::contents::Contents;
 use super::pacing::Pacer;
 use crate::error::StoreError;
 use crate::keys::replica::{CheckpointDigest, ReplicaRow};
 use crate::options::SealStep;
 use crate::partition_log::{LoadView, PartitionLog};
-use crate::segment::encode::{Content, Encoder};
+use crate::segment::encode::Content;
 use crate::segment::health::Health;
 use crate::segment::{ColumnStatistics, Segment, file_name, manifest};
 use crate::shared::Shared;
@@ -239,12 +240,8 @@ fn write_events(
 ) -> Result<Option<Arc<Segment>>, StoreError> {
     let Range { start: first, end } = offsets;
     let shared = log.shared();
-    let layout = log.layout();
-    let slices = tail.iter().filter_map(|batch| batch.slice(first, end));
-    let batches: Result<Vec<RecordBatch>, _> =
-        slices.map(|rows| layout.to_segment(&rows)).collect();
-    let batches = batches.map_err(|error| log.rows_error(error.to_string()))?;
-    if batches.is_empty() {
+    let contents = Contents::of(log, tail, &offsets)?;
+    if contents.is_empty() {
         return Ok(None);
     }
     let covered = tail.iter().map(|it| it.end().min(end).0.saturating_sub(it.first.max(first).0));
@@ -253,7 +250,7 @@ fn write_events(
         return Err(log.rows_error(format!("{covered} offsets in {first}..{end}")));
     }
     let tail_bytes: u64 = tail.iter().map(|batch| batch.bytes).sum();
-    let tail_rows = tail.iter().map(|batch| batch.rows.num_rows() as u64).sum();
+    let tail_rows = tail.iter().map(|batch| batch.row_count() as u64).sum();
     if !shared.has_space_to_seal(tail_bytes / COMPRESSION_RATIO) {
         return Err(StoreError::NoSpace);
     }
@@ -263,9 +260,7 @@ fn write_events(
     let content = write_file(shared, log.group(), id, |temporary| {
         let store = Arc::clone(shared);
         let has_space = Box::new(move |bytes| store.has_space_to_seal(bytes));
-        let mut encoder = Encoder::create(log.group(), temporary, &layout, has_space)?;
-        batches.iter().try_for_each(|batch| pacer.encode(&mut encoder, batch))?;
-        encoder.finish()
+        contents.write(temporary, has_space, &mut pacer)
     })?;
     shared.reach(SealStep::FileNamed);
     let took = shared.options.clock.elapsed().saturating_sub(before);

@@ -4,7 +4,7 @@
 //! update the manifest.
 
 use std::cmp::Ordering;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use alluvium_formats::layout::{Layout, VERSION_KEY};
 use arrow::array::{Array, ArrayRef, AsArray, Float32Array, Float64Array, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Field, Fields, Float32Type, Float64Type, Schema, SchemaRef};
+use bytes::Bytes;
 use parquet::arrow::ArrowSchemaConverter;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
@@ -56,12 +57,20 @@ pub(crate) struct Content {
     pub(crate) blocks: BlockChecksums,
 }
 
+/// A Parquet file in memory, whose column chunks can be copied into a segment.
+#[derive(Clone, Debug)]
+pub(crate) struct MemoryFile {
+    pub(crate) bytes: Bytes,
+    pub(crate) row_count: u64,
+    pub(crate) columns: Arc<[ColumnStatistics]>,
+}
+
 /// Writes one segment file.
-pub(crate) struct Encoder {
+pub(crate) struct Encoder<W: Write + Send = SegmentFileWriter> {
     group: GroupId,
     path: PathBuf,
     schema: SchemaRef,
-    writer: ArrowWriter<SegmentFileWriter>,
+    writer: ArrowWriter<W>,
     columns: Vec<RunningStatistics>,
 }
 
@@ -95,8 +104,47 @@ impl Encoder {
         has_space: HasSpace,
     ) -> Result<Encoder, StoreError> {
         let file = SegmentFileWriter::create(path, has_space)?;
+        Encoder::new(group, (file, path), segment_schema, filtered, ROW_GROUP_ROWS)
+    }
+
+    /// Writes the footer and syncs the file.
+    pub(crate) fn finish(mut self) -> Result<Content, StoreError> {
+        let (row_count, columns) = self.write_footer()?;
+        finish_file(self.writer.inner(), &self.path, row_count, columns)
+    }
+}
+
+impl MemoryFile {
+    /// Encodes batches as row groups of about equal size.
+    pub(crate) fn encode(
+        group: GroupId,
+        schema: &SchemaRef,
+        batches: &[RecordBatch],
+        filtered: &[String],
+    ) -> Result<MemoryFile, StoreError> {
+        let total = batches.iter().map(RecordBatch::num_rows).sum::<usize>().max(1);
+        let group_rows = total.div_ceil(total.div_ceil(ROW_GROUP_ROWS));
+        let file = (Vec::new(), Path::new("memory"));
+        let mut encoder = Encoder::new(group, file, schema, filtered, group_rows)?;
+        batches.iter().try_for_each(|batch| encoder.write(batch))?;
+        let (row_count, columns) = encoder.write_footer()?;
+        let bytes = std::mem::take(encoder.writer.inner_mut()).into();
+        Ok(MemoryFile { bytes, row_count, columns: columns.into() })
+    }
+}
+
+impl<W: Write + Send> Encoder<W> {
+    fn new(
+        group: GroupId,
+        (file, path): (W, &Path),
+        segment_schema: &SchemaRef,
+        filtered: &[String],
+        group_rows: usize,
+    ) -> Result<Encoder<W>, StoreError> {
         let schema = file_schema(segment_schema);
         let properties = properties(&schema, filtered).map_err(failed(group, path))?;
+        let properties =
+            properties.into_builder().set_max_row_group_row_count(Some(group_rows)).build();
         let options = ArrowWriterOptions::new().with_properties(properties);
         let writer = ArrowWriter::try_new_with_options(file, Arc::clone(&schema), options)
             .map_err(failed(group, path))?;
@@ -113,12 +161,10 @@ impl Encoder {
         self.writer.write(&batch).map_err(failed(self.group, &self.path))
     }
 
-    /// Writes the footer and syncs the file.
-    pub(crate) fn finish(mut self) -> Result<Content, StoreError> {
+    /// Returns the number of rows and their statistics.
+    fn write_footer(&mut self) -> Result<(u64, Vec<ColumnStatistics>), StoreError> {
         let metadata = self.writer.finish().map_err(failed(self.group, &self.path))?;
-        let columns = self.statistics(&metadata)?;
-        let row_count = metadata.file_metadata().num_rows().unsigned_abs();
-        finish_file(self.writer.inner(), &self.path, row_count, columns)
+        Ok((metadata.file_metadata().num_rows().unsigned_abs(), self.statistics(&metadata)?))
     }
 
     fn statistics(&self, metadata: &ParquetMetaData) -> Result<Vec<ColumnStatistics>, StoreError> {
@@ -338,7 +384,7 @@ pub(crate) fn failed(group: GroupId, path: &Path) -> impl Fn(ParquetError) -> St
     }
 }
 
-fn rows_error(group: GroupId, action: &'static str, reason: &str) -> StoreError {
+pub(super) fn rows_error(group: GroupId, action: &'static str, reason: &str) -> StoreError {
     StoreError::Rows { group, action, reason: reason.to_owned() }
 }
 

@@ -4,6 +4,7 @@
 //!
 //! - [`Segment`], [`manifest`] and [`statistics`]: a file and its metadata.
 //! - [`encode`], [`footer`], [`pages`] and [`read`]: writing, validating and reading the contents.
+//! - [`encoded`]: the events of a large load, which are logged in that encoding.
 //! - [`blocks`] and [`health`]: verifying each read, and recording damage.
 //!
 //! [`crate::sealing`] creates and merges segments.
@@ -14,6 +15,7 @@
 
 pub(crate) mod blocks;
 pub(crate) mod encode;
+pub(crate) mod encoded;
 pub(crate) mod file_writer;
 pub(crate) mod footer;
 pub(crate) mod health;
@@ -44,6 +46,7 @@ use crate::error::StoreError;
 use crate::removal;
 
 pub use blocks::SegmentFile;
+pub use encoded::EncodedRows;
 pub use read::SegmentRows;
 pub use statistics::ColumnStatistics;
 

@@ -71,20 +71,27 @@ pub(crate) fn extreme(values: &ArrayRef, wanted: Ordering) -> Option<ArrayRef> {
     is_useful(&bound).then_some(bound)
 }
 
-/// Merges the statistics of several segments. Returns `None` if their columns differ.
-pub(crate) fn merge(parts: &[&[ColumnStatistics]]) -> Option<Vec<ColumnStatistics>> {
-    let (first, _) = parts.split_first()?;
+/// Merges the statistics of several files, each with its number of rows. Returns `None` if their
+/// columns differ.
+pub(crate) fn merge(parts: &[(u64, &[ColumnStatistics])]) -> Option<Vec<ColumnStatistics>> {
+    let ((_, first), _) = parts.split_first()?;
     let mut merged = Vec::with_capacity(first.len());
     for (index, column) in first.iter().enumerate() {
         let mut same = Vec::with_capacity(parts.len());
-        for part in parts {
-            same.push(part.get(index).filter(|other| other.name == column.name)?);
+        let mut null_count = 0;
+        for (row_count, part) in parts {
+            let other = part.get(index).filter(|other| other.name == column.name)?;
+            null_count += other.null_count;
+            // A column of nulls has no bounds, but does not invalidate those of the others.
+            if other.null_count != *row_count {
+                same.push(other);
+            }
         }
         merged.push(ColumnStatistics {
             name: column.name.clone(),
             min: merge_bounds(&same, |column| &column.min, Ordering::Less),
             max: merge_bounds(&same, |column| &column.max, Ordering::Greater),
-            null_count: same.iter().map(|column| column.null_count).sum(),
+            null_count,
         });
     }
     Some(merged)
@@ -95,8 +102,7 @@ fn merge_bounds(
     bound: impl Fn(&ColumnStatistics) -> &Option<ArrayRef>,
     wanted: Ordering,
 ) -> Option<ArrayRef> {
-    // A segment without a bound may contain any value. The all-null case is not worth
-    // distinguishing.
+    // A file without a bound may contain any value.
     let bounds: Option<Vec<&dyn Array>> =
         columns.iter().map(|column| bound(column).as_deref()).collect();
     let bounds = arrow::compute::concat(&bounds?).ok()?;

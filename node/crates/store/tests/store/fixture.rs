@@ -205,7 +205,7 @@ pub fn check_log(store: &Store, log: &PartitionLog, end: Offset) {
     let mut bytes = 0;
     for batch in view.tail.iter() {
         assert_eq!(batch.first, next, "tail batches are contiguous");
-        next = check_rows(&batch.rows, next);
+        next = check_rows(batch.rows(), next);
         bytes += batch.bytes;
     }
     assert_eq!(view.end, next);

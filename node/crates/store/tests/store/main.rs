@@ -6,6 +6,7 @@ mod buffered_views;
 mod compaction;
 mod corruption;
 mod crash;
+mod encoded_loads;
 mod erasure;
 mod events;
 mod fixture;

@@ -379,7 +379,8 @@ impl Sender {
                     Some(ready) => {
                         let mut part = self.unsent.pop_front().expect("checked above");
                         self.own.stamp(&mut part.part);
-                        ready.send(&part.part, part.routing, part.payload(), &part.span);
+                        let Append { routing, ref span, is_followed, .. } = part;
+                        ready.send(&part.part, routing, part.payload(), span, is_followed);
                         sent.push_back(part);
                         continue;
                     }
