@@ -13,20 +13,26 @@ import org.apache.flink.table.api.TableEnvironment;
  */
 public class Queries {
     public static void main(String[] arguments) throws Exception {
-        TableEnvironment tables =
-                TableEnvironment.create(EnvironmentSettings.newInstance().inStreamingMode().build());
+        TableEnvironment tables = TableEnvironment.create(EnvironmentSettings.inStreamingMode());
         tables.getConfig().set("parallelism.default", arguments[0]);
         tables.getConfig().set("table.exec.mini-batch.enabled", "true");
         tables.getConfig().set("table.exec.mini-batch.allow-latency", "1 s");
         tables.getConfig().set("table.exec.mini-batch.size", "50000");
+        // Windows buffer rows in managed memory, of which an embedded cluster has only 128 MiB.
+        tables.getConfig().set("taskmanager.memory.managed.size", "1 gb");
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in));
         for (String sql; (sql = input.readLine()) != null; ) {
             try {
                 var job = tables.executeSql(sql).getJobClient();
-                long millis = job.isEmpty() ? 0 : job.get().getJobExecutionResult().get().getNetRuntime();
+                long millis =
+                        job.isEmpty() ? 0 : job.get().getJobExecutionResult().get().getNetRuntime();
                 System.out.println("seconds " + millis / 1e3);
             } catch (Exception error) {
-                System.out.println("error " + String.valueOf(error).replace('\n', ' '));
+                String causes = "";
+                for (Throwable cause = error; cause != null; cause = cause.getCause()) {
+                    causes += " " + cause;
+                }
+                System.out.println("error" + causes.replace('\n', ' '));
             }
         }
         // Threads of the cluster would keep the process alive.
