@@ -27,6 +27,7 @@ use alluvium_base::watchdog::Watchdog;
 use alluvium_cli::greeting::Greeting;
 use alluvium_net::join_token;
 use alluvium_net::tls::Tls;
+use alluvium_runtime::replication::lending;
 use alluvium_server::listeners;
 use alluvium_server::state::ServerState;
 use alluvium_service::node::{Node, insecure};
@@ -83,7 +84,8 @@ pub fn run(
     abort_on_panic();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     heap::set_up(config.memory.total_bytes, cores);
-    let io = runtime(Builder::new_multi_thread(), "io", IO_THREADS_MIN.max(cores / 2), 0)?;
+    let io_threads = IO_THREADS_MIN.max(cores / 2);
+    let io = runtime(Builder::new_multi_thread(), "io", io_threads, || nice::set(0))?;
     let storage = Storage::open(&config, cores, &io)?;
     let store = storage.store.clone();
     config.name = node_name::choose(&config, &store)?;
@@ -98,7 +100,13 @@ pub fn run(
     }
     let mut builder = Builder::new_multi_thread();
     let watchdog = Watchdog::install(&mut builder);
-    let query = runtime(builder, "query", cores, nice::QUERY)?;
+    let query = runtime(builder, "query", cores, move || {
+        nice::set(nice::QUERY);
+        // Another worker must go on serving while one waits for the disk.
+        if 1 < cores {
+            lending::allow();
+        }
+    })?;
     io.spawn(watchdog.run(query.handle().clone()));
     let served = System::new().block_on(serve(
         &config,
@@ -145,12 +153,12 @@ fn runtime(
     mut builder: Builder,
     name: &'static str,
     threads: usize,
-    nice: i32,
+    on_thread_start: impl Fn() + Send + Sync + 'static,
 ) -> anyhow::Result<Runtime> {
     builder
         .worker_threads(threads)
         .thread_stack_size(STACK_BYTES)
-        .on_thread_start(move || nice::set(nice))
+        .on_thread_start(on_thread_start)
         .thread_name(name)
         .enable_all()
         .build()

@@ -32,6 +32,11 @@ async fn writes_by_key_commit_in_groups() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_lone_write_wakes_no_other_thread() -> Result<()> {
+    run(&["unittest", "statements.test_lone_writes"]).await
+}
+
+#[tokio::test]
 async fn views_follow_a_wider_column() -> Result<()> {
     run(&["unittest", "statements.test_widening"]).await
 }

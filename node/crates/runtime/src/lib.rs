@@ -22,6 +22,7 @@
 //! | view arbiters, one per core | view actors only |
 //! | `view-aside`, low priority | view checkpoints, costly views, backfill during ingest |
 //! | `io` | links, forwarders and peer calls; decoding and splitting appends |
+//! | `query` | statements, which are [lent](replication::lending) to idle sole voters |
 //! | log writer (store) | the log writes of all groups, with one fsync for all that wait |
 //! | `segment-cut`, `segment-merge` (store) | sealing and merging segments |
 //!
@@ -29,7 +30,8 @@
 //!
 //! - An append is acknowledged only after every partition it touches has committed and applied it.
 //! - An error invites a retry only if the retry cannot duplicate events.
-//! - Nothing blocks on an arbiter, except on view arbiters, where it can only delay other views.
+//! - Nothing blocks on an arbiter, except on view arbiters, where it can only delay other views,
+//!   and for the sync of a sole voter's lone write.
 //! - A view consumes the event log from its own checkpoint. Appends do not depend on views.
 //!
 //! # Reading order

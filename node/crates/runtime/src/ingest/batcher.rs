@@ -30,7 +30,7 @@ use super::parts::part_message;
 use super::streams::ServedStream;
 use super::{AppendAck, PartitionAck, batch_error, expired_notice};
 use crate::error::AppendError;
-use crate::partition::Permit;
+use crate::partition::{LONE_BYTES_MAX, Permit};
 
 /// The size limit of a small append. Larger ones cost more to decode than to dispatch.
 pub const SMALL_BYTES_MAX: usize = 4 << 10;
@@ -151,7 +151,8 @@ impl Driver {
         let mut placed = Vec::new();
         let mut served = Arc::clone(&self.stream);
         loop {
-            send(&served, parts, &permit, &batch, &mut placed).await;
+            let is_lone = senders.len() == 1 && parts.len() == 1;
+            send(&served, parts, is_lone, &permit, &batch, &mut placed).await;
             if !placed.iter().any(|part| is_split(part.as_ref())) {
                 break;
             }
@@ -213,6 +214,7 @@ impl Driver {
 async fn send(
     served: &ServedStream,
     parts: Vec<(PartitionNumber, RecordBatch)>,
+    is_lone: bool,
     permit: &Permit,
     batch: &Span,
     placed: &mut Vec<Option<PartOffsets>>,
@@ -223,9 +225,9 @@ async fn send(
         let (reply, answer) = oneshot::channel();
         let handle = &served.partitions[number.0 as usize];
         let span = trace::part(batch, number);
-        let sent =
-            handle.append(part_message(routing, None, Some(rows), permit, reply, span, false));
-        answers.push((number, sent.map(|()| answer)));
+        let mut part = part_message(routing, None, Some(rows), permit, reply, span, false);
+        part.is_lone = is_lone && part.bytes <= LONE_BYTES_MAX;
+        answers.push((number, handle.append(part).map(|()| answer)));
     }
     placed.resize(served.partitions.len(), None);
     for (number, answer) in answers {

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Context, Handler, Message};
+use actix::Message;
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::trace;
 use alluvium_core::growth::Routing;
@@ -33,6 +33,7 @@ use tracing::Span;
 
 use super::PartitionActor;
 use super::gathering::{Gathering, Run};
+use super::mailbox::Receive;
 use crate::error::AppendError;
 
 /// A permit from the append budget, shared by the parts of a batch and released when all complete.
@@ -66,6 +67,8 @@ pub struct Append {
     pub held_keys: Vec<u64>,
     /// True if the part is of a large load, and its producer sends the next without waiting.
     pub is_followed: bool,
+    /// True if the part is small and is all of one append, so its sender may write it.
+    pub is_lone: bool,
 }
 
 /// The source of a part, which determines its handling if this node is not the owner.
@@ -98,6 +101,7 @@ impl Append {
             routing: Routing::default(),
             held_keys: Vec::new(),
             is_followed: false,
+            is_lone: false,
         }
     }
 
@@ -329,10 +333,8 @@ impl Appends {
     }
 }
 
-impl Handler<Append> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, append: Append, ctx: &mut Self::Context) {
+impl Receive<Append> for PartitionActor {
+    fn receive(&mut self, append: Append) {
         match append.origin {
             Origin::Forwarder => self.forwarder.taken_back(),
             // The part must not overtake earlier ones that are still being forwarded.
@@ -345,20 +347,20 @@ impl Handler<Append> for PartitionActor {
             }
             Origin::Client | Origin::Peer => {}
         }
-        self.record_exempt_if_due(ctx);
+        self.record_exempt_if_due();
         if self.gathers(&append) {
-            self.gather(append, ctx);
+            self.gather(append);
         } else {
             self.appends.pending.push_back(append);
         }
-        self.propose_pending(ctx);
+        self.propose_pending();
     }
 }
 
 impl PartitionActor {
     /// Proposes pending parts up to the in-flight limits. During a leadership transfer Raft would
     /// reject them, so they wait for the next owner.
-    pub(super) fn propose_pending(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn propose_pending(&mut self) {
         let is_suspended = self.is_suspended();
         if is_suspended
             || self.shell.is_transferring_leadership()
@@ -374,7 +376,7 @@ impl PartitionActor {
         }
         while let Some(Run { parts, encoded, .. }) = self.appends.take_run() {
             match encoded.filter(|rows| self.log.layout().enforced_from() <= rows.version()) {
-                Some(rows) => self.propose_payload(parts, None, rows.payload().clone(), ctx),
+                Some(rows) => self.propose_payload(parts, None, rows.payload().clone()),
                 None => self.appends.pending.extend(parts),
             }
         }
@@ -389,7 +391,7 @@ impl PartitionActor {
             if taken.is_empty() {
                 break;
             }
-            self.propose_entry(taken, ctx);
+            self.propose_entry(taken);
         }
     }
 
@@ -412,7 +414,7 @@ impl PartitionActor {
         }
     }
 
-    fn propose_entry(&mut self, taken: Vec<Append>, ctx: &mut Context<Self>) {
+    fn propose_entry(&mut self, taken: Vec<Append>) {
         let batches: Vec<_> = taken.iter().filter_map(|append| append.rows.clone()).collect();
         let (rows, payload) = if 1 < batches.len() {
             let rows = rows::concat(&batches[0].schema(), &batches);
@@ -422,17 +424,11 @@ impl PartitionActor {
             let lone = taken.iter().find(|append| append.rows.is_some());
             (batches.into_iter().next(), lone.map(Append::payload).unwrap_or_default())
         };
-        self.propose_payload(taken, rows, payload, ctx);
+        self.propose_payload(taken, rows, payload);
     }
 
     /// Proposes parts as one entry. `rows` are the events of the payload, if they are at hand.
-    fn propose_payload(
-        &mut self,
-        taken: Vec<Append>,
-        rows: Option<RecordBatch>,
-        payload: Bytes,
-        ctx: &mut Context<Self>,
-    ) {
+    fn propose_payload(&mut self, taken: Vec<Append>, rows: Option<RecordBatch>, payload: Bytes) {
         let parts = taken.iter().map(|append| append.part).collect();
         let bytes = payload.len();
         let appended_at = self.peers.cluster().clock().now();
@@ -445,7 +441,7 @@ impl PartitionActor {
         let position = LogPosition { index: status.last_index.next(), term: status.term };
         let entry = InFlight { rows, parts, bytes, proposed, position, watched: None };
         self.appends.in_flight.insert(request, entry);
-        self.step(Input::Propose { request, command: command.encode() }, ctx);
+        self.step(Input::Propose { request, command: command.encode() });
     }
 
     /// Adds the events of an applied entry to the tail and acknowledges its parts.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Handler, Message};
+use actix::Message;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{GroupId, Offset, Term};
 use alluvium_core::partition::{Command, Journal, Outcome, Partition};
@@ -17,6 +17,7 @@ use alluvium_core::transaction::Closing;
 use alluvium_store::{GroupSnapshot, PartitionLog, PartitionView, Store};
 use tokio::sync::oneshot;
 
+use super::mailbox::Receive;
 use super::{PartitionActor, PartitionHandle};
 use crate::error::ReadError;
 
@@ -152,10 +153,8 @@ impl PartitionActor {
     }
 }
 
-impl Handler<Begin> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Begin { id, reply }: Begin, _ctx: &mut Self::Context) {
+impl Receive<Begin> for PartitionActor {
+    fn receive(&mut self, Begin { id, reply }: Begin) {
         let state = self.shell.machine();
         let attempt = Attempt {
             journal: Journal::begin(state),
@@ -168,10 +167,8 @@ impl Handler<Begin> for PartitionActor {
     }
 }
 
-impl Handler<Finish> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Finish { id, time, reply }: Finish, _ctx: &mut Self::Context) {
+impl Receive<Finish> for PartitionActor {
+    fn receive(&mut self, Finish { id, time, reply }: Finish) {
         let closing = Closing { time, last_index: self.shell.status().last_index };
         let Some(attempt) = self.backups.0.get_mut(&id) else {
             let _ = reply.send(Err(self.backup_failure("its owner changed or waited too long")));

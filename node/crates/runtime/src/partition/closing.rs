@@ -1,6 +1,6 @@
 //! Keeps the replica's timeline, and tells readers when it is complete up to a closed time.
 
-use actix::{Handler, Message};
+use actix::Message;
 use alluvium_base::clock::Moment;
 use alluvium_core::growth::Routing;
 use alluvium_core::partition::Outcome;
@@ -9,6 +9,7 @@ use alluvium_core::transaction::Closing;
 use tokio::sync::oneshot;
 
 use super::PartitionActor;
+use super::mailbox::Receive;
 use crate::error::ReadError;
 
 /// Waits for all releases up to a time that a quorum has closed.
@@ -78,10 +79,8 @@ impl PartitionActor {
     }
 }
 
-impl Handler<Close> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Close(time, reader): Close, _ctx: &mut Self::Context) {
+impl Receive<Close> for PartitionActor {
+    fn receive(&mut self, Close(time, reader): Close) {
         let status = self.shell.status();
         // Only a leader's log is sure to have every earlier proposal that can still commit.
         if !self.shell.leads() {

@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::ProducerId;
 use alluvium_core::meta::version::ENCODED_LOADS;
@@ -132,32 +131,33 @@ impl PartitionActor {
     }
 
     /// Adds a part to the open run, and ends that if no other part follows.
-    pub(super) fn gather(&mut self, part: Append, ctx: &mut Context<Self>) {
-        self.end_run(self.appends.gathering.due_before(&part), ctx);
+    pub(super) fn gather(&mut self, part: Append) {
+        self.end_run(self.appends.gathering.due_before(&part));
         let (gathering, is_followed) = (&mut self.appends.gathering, part.is_followed);
         gathering.open.push(part);
         gathering.last_arrival = Some(Stopwatch::start());
         if !is_followed {
-            self.end_run(self.appends.gathering.open.len(), ctx);
+            self.end_run(self.appends.gathering.open.len());
         } else if !gathering.is_timed {
-            self.end_run_when_quiet(ctx);
+            self.end_run_when_quiet();
         }
     }
 
-    fn end_run_when_quiet(&mut self, ctx: &mut Context<Self>) {
+    fn end_run_when_quiet(&mut self) {
         let gathering = &mut self.appends.gathering;
         let quiet = gathering.last_arrival.map_or(QUIET, |since| since.elapsed());
         gathering.is_timed = quiet < QUIET && !gathering.open.is_empty();
         if gathering.is_timed {
-            ctx.run_later(QUIET - quiet, |actor, ctx| actor.end_run_when_quiet(ctx));
+            let wait = async move { tokio::time::sleep(QUIET - quiet).await };
+            self.mailbox.spawn(wait, |actor, ()| actor.end_run_when_quiet());
         } else {
-            self.end_run(self.appends.gathering.open.len(), ctx);
-            self.propose_pending(ctx);
+            self.end_run(self.appends.gathering.open.len());
+            self.propose_pending();
         }
     }
 
     /// Makes a run of the first `count` open parts, and starts to encode it if that pays.
-    fn end_run(&mut self, count: usize, ctx: &mut Context<Self>) {
+    fn end_run(&mut self, count: usize) {
         if count == 0 {
             return;
         }
@@ -182,12 +182,12 @@ impl PartitionActor {
             let encoded = tokio::task::spawn_blocking(encode).await.ok()?;
             encoded.inspect_err(|error| tracing::warn!(%error, "cannot encode a load")).ok()
         };
-        ctx.spawn(encoding.into_actor(self).map(move |encoded, actor, ctx| {
+        self.mailbox.spawn(encoding, move |actor, encoded| {
             // The parts may have gone to another owner meanwhile.
             if let Some(run) = actor.appends.gathering.runs.iter_mut().find(|run| run.id == id) {
                 (run.is_encoding, run.encoded) = (false, encoded);
-                actor.propose_pending(ctx);
+                actor.propose_pending();
             }
-        }));
+        });
     }
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use actix::Message;
 use actix::prelude::SendError;
-use actix::{Addr, Handler, Message};
 use alluvium_base::clock::Moment;
 use alluvium_core::ids::{
     Epoch, GroupId, NodeId, Offset, PartitionNumber, ProducerId, Term, ViewId,
@@ -22,10 +22,11 @@ use tokio::sync::{oneshot, watch};
 
 use super::append::PartReply;
 use super::forward::Forwarder;
+use super::mailbox::Receive;
 use super::owner_request::{OwnerRequest, OwnerResponse};
 use super::{
-    Append, Fence, Inspect, LetGo, Origin, PartitionActor, PartitionStatus, Read, Recency, Seal,
-    Stop, Trim,
+    Append, Fence, Inspect, LetGo, Mailbox, Origin, PartitionActor, PartitionStatus, Read, Recency,
+    Seal, Stop, Trim,
 };
 use crate::error::{AppendError, ReadError};
 use crate::peer::Peers;
@@ -41,8 +42,7 @@ pub(super) const OWNER_TIMEOUT: Duration = Duration::from_secs(5);
 /// needs far less, and a newly added one far more.
 pub const LAG_MAX: Duration = Duration::from_millis(300);
 
-/// A handle to one partition. Share it through an `Arc` and never clone its actor address: each
-/// clone would add a slot to the mailbox.
+/// A handle to one partition.
 #[derive(Debug)]
 pub struct PartitionHandle {
     /// The name of its stream.
@@ -72,8 +72,8 @@ pub struct PartitionHandle {
 pub enum Serving {
     /// The replica's actor is running.
     Running {
-        /// The mailbox.
-        addr: Addr<PartitionActor>,
+        /// The way to the actor.
+        mailbox: Arc<Mailbox>,
         /// Tail and segments, readable without the actor.
         log: Arc<PartitionLog>,
         /// Publishes the end offset whenever the event log advances.
@@ -92,10 +92,10 @@ pub enum Serving {
 
 impl PartitionHandle {
     /// Returns the mailbox, if the replica runs.
-    fn addr(&self) -> Result<&Addr<PartitionActor>, ReadError> {
+    fn mailbox(&self) -> Result<&Mailbox, ReadError> {
         let partition = self.number;
         match &self.serving {
-            Serving::Running { addr, .. } => Ok(addr),
+            Serving::Running { mailbox, .. } => Ok(mailbox),
             Serving::Damaged { .. } if self.is_bypassed() => {
                 Err(ReadError::NoOwner { partition, owner: self.owner() })
             }
@@ -176,8 +176,8 @@ impl PartitionHandle {
 
     /// Sends a part to the local replica.
     pub fn append_here(&self, append: Append) -> Result<(), (PartReply, AppendError)> {
-        let addr = match self.addr() {
-            Ok(addr) => addr,
+        let mailbox = match self.mailbox() {
+            Ok(mailbox) => mailbox,
             Err(ReadError::NoOwner { owner, .. }) => {
                 return Err((append.reply, AppendError::NotOwner { owner }));
             }
@@ -187,7 +187,8 @@ impl PartitionHandle {
                 return Err((append.reply, AppendError::Damaged { stream, partition, reason }));
             }
         };
-        match addr.try_send(append) {
+        let is_lone = append.is_lone;
+        match mailbox.send(append, is_lone) {
             Ok(()) => Ok(()),
             Err(SendError::Full(append)) => {
                 let reason = "too many appends are queued for one partition";
@@ -265,7 +266,7 @@ impl PartitionHandle {
     pub fn sole_voter_end(&self) -> Option<Offset> {
         let Serving::Running { log, alone, .. } = &self.serving else { return None };
         let asked = Moment::now();
-        if self.has_left() || !alone.load(Ordering::Acquire) || self.addr().is_err() {
+        if self.has_left() || !alone.load(Ordering::Acquire) || self.mailbox().is_err() {
             return None;
         }
         let end = log.view().end;
@@ -339,7 +340,7 @@ impl PartitionHandle {
         if let Serving::Running { log, alone, .. } = &self.serving
             && alone.load(Ordering::Acquire)
         {
-            return self.addr().map(|_| log.view());
+            return self.mailbox().map(|_| log.view());
         }
         let (reply, answer) = oneshot::channel();
         self.ask(Read(reply), answer).await
@@ -438,14 +439,14 @@ impl PartitionHandle {
     ) -> Result<T, ReadError>
     where
         M: Message<Result = ()> + Send + 'static,
-        PartitionActor: Handler<M>,
+        PartitionActor: Receive<M>,
     {
         let partition = self.number;
         let stopped = || match self.has_left() {
             true => ReadError::Moved { partition },
             false => ReadError::NotServed { partition, reason: "it has stopped".into() },
         };
-        match self.addr()?.try_send(message) {
+        match self.mailbox()?.addr().try_send(message) {
             Ok(()) => answer.await.unwrap_or_else(|_| Err(stopped())),
             Err(SendError::Full(_)) => Err(ReadError::Busy { partition }),
             Err(SendError::Closed(_)) => Err(stopped()),
@@ -454,21 +455,22 @@ impl PartitionHandle {
 
     /// Returns the replica's status, or `None` if it is damaged, stopped or remote.
     pub async fn inspect(&self) -> Option<PartitionStatus> {
-        let Serving::Running { addr, .. } = &self.serving else {
+        let Serving::Running { mailbox, .. } = &self.serving else {
             return None;
         };
         let (reply, answer) = oneshot::channel();
-        addr.try_send(Inspect(reply)).ok()?;
+        mailbox.addr().try_send(Inspect(reply)).ok()?;
         answer.await.ok()
     }
 
     /// True if the local replica leads and allows the node to delete its replica.
     pub async fn let_go_here(&self, caller: NodeId, term: Term) -> bool {
-        let Serving::Running { addr, .. } = &self.serving else {
+        let Serving::Running { mailbox, .. } = &self.serving else {
             return false;
         };
         let (reply, answer) = oneshot::channel();
-        addr.try_send(LetGo { caller, term, reply }).is_ok() && answer.await.unwrap_or(false)
+        mailbox.addr().try_send(LetGo { caller, term, reply }).is_ok()
+            && answer.await.unwrap_or(false)
     }
 
     /// Returns the tail and segments, if this node can serve them.
@@ -481,9 +483,9 @@ impl PartitionHandle {
 
     /// If this replica leads and has a successor, transfers leadership and waits for completion.
     pub async fn step_down(&self) {
-        if let Serving::Running { addr, .. } = &self.serving {
+        if let Serving::Running { mailbox, .. } = &self.serving {
             let (done, stepped_down) = oneshot::channel();
-            if addr.send(StepDown(done)).await.is_ok() {
+            if mailbox.addr().send(StepDown(done)).await.is_ok() {
                 // A dropped sender also signals completion.
                 let _ = stepped_down.await;
             }
@@ -492,9 +494,9 @@ impl PartitionHandle {
 
     /// Stops the partition's actor and waits for it.
     pub async fn stop(&self) {
-        if let Serving::Running { addr, .. } = &self.serving {
+        if let Serving::Running { mailbox, .. } = &self.serving {
             let (done, stopped) = oneshot::channel();
-            if addr.send(Stop(done)).await.is_ok() {
+            if mailbox.addr().send(Stop(done)).await.is_ok() {
                 // A dropped sender also signals completion.
                 let _ = stopped.await;
             }

@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use alluvium_core::ids::{GroupId, NodeId, Offset, Term, ViewId};
 use futures::StreamExt;
 use futures::future::join_all;
@@ -53,7 +52,7 @@ struct Survey {
 impl PartitionActor {
     /// Returns true if the voters may become `voters` now. Otherwise it asks the members, and the
     /// caller tries again later.
-    pub(super) fn may_hand_over(&mut self, voters: &[NodeId], ctx: &mut Context<Self>) -> bool {
+    pub(super) fn may_hand_over(&mut self, voters: &[NodeId]) -> bool {
         let members = self.shell.members();
         if members.voters == voters {
             // Only the learners change. One that returns has lost what it confirmed.
@@ -81,13 +80,13 @@ impl PartitionActor {
 
         let members = [members.voters, members.learners].concat();
         let survey = Survey { peers: Arc::clone(&self.peers), group: self.group, members, change };
-        let asked = self.peers.io().spawn(survey.run(folds)).into_actor(self);
-        ctx.spawn(asked.map(|confirmed, actor, _ctx| {
+        let asked = self.peers.io().spawn(survey.run(folds));
+        self.mailbox.spawn(asked, |actor, confirmed| {
             actor.place.handover = match confirmed {
                 Ok(Some(change)) => Handover::Confirmed(change),
                 Ok(None) | Err(_) => Handover::Idle,
             };
-        }));
+        });
         false
     }
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use actix::Context;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{Offset, ViewId};
 use alluvium_core::meta::MetaCommand;
@@ -17,31 +16,26 @@ const STEP_RETRY: Duration = Duration::from_secs(1);
 impl PartitionActor {
     /// Deletes the events before `start`, or asks the catalog to release them if they are held.
     /// Callers try again later, because neither is sure to happen.
-    pub(super) fn delete_before(&mut self, start: Offset, ctx: &mut Context<Self>) {
+    pub(super) fn delete_before(&mut self, start: Offset) {
         let Some(owned) = self.owned_partition() else { return };
         let step = self.peers.cluster().known().holds.step_to_delete(owned, start);
         if let Some(step) = step {
-            self.take_owner_step(step, ctx);
+            self.take_owner_step(step);
         }
     }
 
     /// Like [`PartitionActor::delete_before`], for a table whose earlier rows no view up to
     /// `checked` needs.
-    pub(super) fn compact_before(
-        &mut self,
-        start: Offset,
-        checked: ViewId,
-        ctx: &mut Context<Self>,
-    ) {
+    pub(super) fn compact_before(&mut self, start: Offset, checked: ViewId) {
         let Some(owned) = self.owned_partition() else { return };
         let step = self.peers.cluster().known().holds.step_to_compact(owned, start, checked);
         if let Some(step) = step {
-            self.take_owner_step(step, ctx);
+            self.take_owner_step(step);
         }
     }
 
     /// Logs and confirms a new hold, and deletes the events that the catalog has released.
-    pub(super) fn follow_holds(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn follow_holds(&mut self) {
         let Some(step) = self.due_owner_step() else {
             self.owner_step = None;
             return;
@@ -53,7 +47,7 @@ impl PartitionActor {
             return;
         }
         self.owner_step = Some((step.clone(), Stopwatch::start()));
-        self.take_owner_step(step, ctx);
+        self.take_owner_step(step);
     }
 
     fn due_owner_step(&self) -> Option<OwnerStep> {
@@ -61,11 +55,11 @@ impl PartitionActor {
         self.peers.cluster().known().holds.due_step(owned)
     }
 
-    fn take_owner_step(&mut self, step: OwnerStep, ctx: &mut Context<Self>) {
+    fn take_owner_step(&mut self, step: OwnerStep) {
         match step {
-            OwnerStep::LogHold(serial) => self.propose_own(&Command::Hold { serial }, ctx),
+            OwnerStep::LogHold(serial) => self.propose_own(&Command::Hold { serial }),
             OwnerStep::Tell(change) => self.place.meta.tell(MetaCommand::Holds(change)),
-            OwnerStep::Delete(start) => self.propose_own(&Command::Retain { start }, ctx),
+            OwnerStep::Delete(start) => self.propose_own(&Command::Retain { start }),
         }
     }
 

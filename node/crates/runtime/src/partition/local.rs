@@ -1,21 +1,22 @@
 //! The forwarder's access to the local replica of its partition.
 
+use actix::WeakAddr;
 use actix::prelude::SendError;
-use actix::{Addr, WeakAddr};
 use alluvium_core::ids::{Epoch, ProducerId};
 use alluvium_core::partition::ProducerState;
 use tokio::sync::oneshot;
 
-use super::{Append, Fence, PartitionActor};
+use super::mailbox::Host;
+use super::{Append, Fence, Mailbox};
 
 /// A weak reference to the local replica. It does not keep the actor running.
 #[derive(Debug)]
-pub struct LocalReplica(WeakAddr<PartitionActor>);
+pub struct LocalReplica(WeakAddr<Host>);
 
 impl LocalReplica {
-    /// Creates a weak reference from the actor's address.
-    pub fn new(addr: &Addr<PartitionActor>) -> LocalReplica {
-        LocalReplica(addr.downgrade())
+    /// Creates a weak reference from the actor's mailbox.
+    pub fn new(mailbox: &Mailbox) -> LocalReplica {
+        LocalReplica(mailbox.addr().downgrade())
     }
 
     /// Sends a part to the replica. Returns the part if the mailbox is full or closed.

@@ -15,6 +15,7 @@ mod handover;
 mod holds;
 mod load;
 mod local;
+mod mailbox;
 mod owner_request;
 mod placement;
 mod producers;
@@ -29,7 +30,7 @@ mod writer;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use actix::{Actor, ActorContext, Context, Handler, Message, Recipient};
+use actix::{Message, Recipient};
 use alluvium_base::clock::Stopwatch;
 use alluvium_base::metrics::{Activity, ActorKind, Metrics};
 use alluvium_core::ids::{Epoch, GroupId, Index, Offset, PartitionNumber, ProducerId, RequestId};
@@ -43,6 +44,7 @@ use alluvium_store::{PartitionLog, PartitionView, SegmentWriter, Store, StoreMet
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::forward::Forwarder;
+use self::mailbox::Receive;
 use self::removal::Released;
 use crate::error::ReadError;
 use crate::meta::MetaLink;
@@ -55,14 +57,12 @@ pub use self::append::{Append, Origin, Permit};
 pub use self::backup::sealed_for_backup;
 pub use self::handle::{LAG_MAX, PartitionHandle, Serving};
 pub use self::local::LocalReplica;
+pub(crate) use self::mailbox::LONE_BYTES_MAX;
+pub use self::mailbox::Mailbox;
 pub use self::recency::Recency;
 pub use self::removal::LetGo;
 pub use self::seal::{Seal, SealLimits, Sealed, Trim};
 pub use self::writer::Stall;
-
-/// The mailbox capacity: 256 callers with a few appends each, plus the node's own notices. The
-/// append budget bounds their bytes.
-pub const MAILBOX_MESSAGES_MAX: usize = 4_096;
 
 /// Requests a pinned snapshot that includes every event acknowledged before the request.
 #[derive(Debug, Message)]
@@ -117,6 +117,8 @@ pub struct Stop(pub oneshot::Sender<()>);
 /// The dependencies of a partition actor.
 #[derive(Debug)]
 pub struct PartitionActorArgs {
+    /// Its own mailbox.
+    pub mailbox: Arc<Mailbox>,
     /// Receives the end offset whenever the event log advances.
     pub advanced: Arc<watch::Sender<Offset>>,
     /// The stream it belongs to.
@@ -156,6 +158,7 @@ pub struct PartitionActorArgs {
 /// The actor that drives one replica of one partition.
 #[derive(Debug)]
 pub struct PartitionActor {
+    mailbox: Arc<Mailbox>,
     advanced: Arc<watch::Sender<Offset>>,
     stream: Arc<Stream>,
     number: PartitionNumber,
@@ -189,18 +192,6 @@ pub struct PartitionActor {
     metrics: Arc<Metrics>,
 }
 
-impl Actor for PartitionActor {
-    type Context = Context<Self>;
-
-    fn started(&mut self, ctx: &mut Self::Context) {
-        // A sole voter or the preferred leader campaigns immediately. Otherwise Raft's election
-        // timeouts decide.
-        if self.shall_campaign() {
-            self.step(Input::Campaign, ctx);
-        }
-    }
-}
-
 impl PartitionActor {
     /// Creates the actor without starting it.
     pub fn new(parts: PartitionActorArgs) -> PartitionActor {
@@ -208,6 +199,7 @@ impl PartitionActor {
         let activity = parts.metrics.actors().join(ActorKind::Partition, serves);
         let clocked_at = parts.peers.cluster().clock().physical();
         PartitionActor {
+            mailbox: parts.mailbox,
             advanced: parts.advanced,
             stream: parts.stream,
             number: parts.number,
@@ -238,12 +230,26 @@ impl PartitionActor {
         }
     }
 
+    fn started(&mut self) {
+        // A sole voter or the preferred leader campaigns immediately. Otherwise Raft's election
+        // timeouts decide.
+        if self.shall_campaign() {
+            self.step(Input::Campaign);
+        }
+    }
+
+    fn stop(mut self) {
+        let stream = &self.stream.definition.name;
+        tracing::debug!(%stream, partition = %self.number, "partition stopping");
+        self.forward_all();
+    }
+
     fn next_request(&mut self) -> RequestId {
         self.requests += 1;
         RequestId(self.requests)
     }
 
-    fn step(&mut self, input: Input, ctx: &mut Context<Self>) {
+    fn step(&mut self, input: Input) {
         let _turn = self.activity.turn();
         // Wake up. The next tick decides whether to hibernate again.
         self.activity.hibernates(false);
@@ -269,7 +275,7 @@ impl PartitionActor {
         self.answer_backups();
         self.place.wanted |= checkpoint_wanted;
         if let Some(fetch) = fetch {
-            self.fetch(fetch, ctx);
+            self.fetch(fetch);
         }
         if installed.is_some() {
             self.installed();
@@ -280,9 +286,9 @@ impl PartitionActor {
             }
         }
         self.answer_reads();
-        self.drive_writer(ctx);
-        self.propose_pending(ctx);
-        self.seal_if_due(ctx);
+        self.drive_writer();
+        self.propose_pending();
+        self.seal_if_due();
         let others = self.fences.len() + self.reads.len() + self.ready.len();
         self.activity.set_waiting((self.appends.count() + others) as u64);
     }
@@ -358,9 +364,9 @@ impl PartitionActor {
     }
 
     /// Proposes an internal command that has no caller.
-    fn propose_own(&mut self, command: &Command, ctx: &mut Context<Self>) {
+    fn propose_own(&mut self, command: &Command) {
         let request = self.next_request();
-        self.step(Input::Propose { request, command: command.encode() }, ctx);
+        self.step(Input::Propose { request, command: command.encode() });
     }
 
     /// Returns the first retained offset.
@@ -369,30 +375,24 @@ impl PartitionActor {
     }
 }
 
-impl Handler<PersistedNotice> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, PersistedNotice(persisted): PersistedNotice, ctx: &mut Self::Context) {
-        self.step(Input::Persisted(persisted), ctx);
+impl Receive<PersistedNotice> for PartitionActor {
+    fn receive(&mut self, PersistedNotice(persisted): PersistedNotice) {
+        self.step(Input::Persisted(persisted));
     }
 }
 
-impl Handler<Deliver> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Deliver(envelope): Deliver, ctx: &mut Self::Context) {
+impl Receive<Deliver> for PartitionActor {
+    fn receive(&mut self, Deliver(envelope): Deliver) {
         // Dropping a message is equivalent to network loss: the owner resends the events.
         if self.leaving.is_silent() || self.place.is_too_full_for(&envelope) {
             return;
         }
-        self.step(Input::Message(envelope), ctx);
+        self.step(Input::Message(envelope));
     }
 }
 
-impl Handler<StepDown> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, StepDown(done): StepDown, ctx: &mut Self::Context) {
+impl Receive<StepDown> for PartitionActor {
+    fn receive(&mut self, StepDown(done): StepDown) {
         let successor = self.shell.successor().filter(|_| self.shell.leads());
         let Some(to) = successor else {
             // The caller may have gone away.
@@ -400,44 +400,36 @@ impl Handler<StepDown> for PartitionActor {
             return;
         };
         self.place.stepping_down.push(done);
-        self.step(Input::TransferLeader { to }, ctx);
+        self.step(Input::TransferLeader { to });
     }
 }
 
-impl Handler<PeerUnreachable> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, report: PeerUnreachable, ctx: &mut Self::Context) {
-        self.step(report.into(), ctx);
+impl Receive<PeerUnreachable> for PartitionActor {
+    fn receive(&mut self, report: PeerUnreachable) {
+        self.step(report.into());
     }
 }
 
-impl Handler<Read> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Read(reader): Read, ctx: &mut Self::Context) {
+impl Receive<Read> for PartitionActor {
+    fn receive(&mut self, Read(reader): Read) {
         let request = self.next_request();
         self.reads.insert(request, reader);
-        self.step(Input::ReadIndex { request }, ctx);
+        self.step(Input::ReadIndex { request });
     }
 }
 
-impl Handler<Fence> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Fence { producer, epoch, reply }: Fence, ctx: &mut Self::Context) {
-        self.keep_named_producers(ctx);
+impl Receive<Fence> for PartitionActor {
+    fn receive(&mut self, Fence { producer, epoch, reply }: Fence) {
+        self.keep_named_producers();
         let request = self.next_request();
         self.fences.insert(request, reply);
         let command = Command::Fence { producer, epoch, now: self.peers.cluster().clock().now() };
-        self.step(Input::Propose { request, command: command.encode() }, ctx);
+        self.step(Input::Propose { request, command: command.encode() });
     }
 }
 
-impl Handler<Inspect> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Inspect(caller): Inspect, _ctx: &mut Self::Context) {
+impl Receive<Inspect> for PartitionActor {
+    fn receive(&mut self, Inspect(caller): Inspect) {
         let status = self.shell.status();
         let producers = self.shell.machine().producers();
         let inspected = PartitionStatus {
@@ -450,17 +442,5 @@ impl Handler<Inspect> for PartitionActor {
             producers: producers.map(|(id, state)| (id, state.clone())).collect(),
         };
         let _ = caller.send(inspected);
-    }
-}
-
-impl Handler<Stop> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Stop(done): Stop, ctx: &mut Self::Context) {
-        let stream = &self.stream.definition.name;
-        tracing::debug!(%stream, partition = %self.number, "partition stopping");
-        self.forward_all();
-        ctx.stop();
-        let _ = done.send(());
     }
 }

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use actix::{AsyncContext, Context, Handler, Message};
+use actix::Message;
 use alluvium_core::ids::{Index, NodeId, Term};
 use alluvium_core::meta::{MetaCommand, Placement};
 use alluvium_core::partition::Command;
@@ -17,6 +17,7 @@ use tokio::task::AbortHandle;
 
 use super::PartitionActor;
 use super::handover::Handover;
+use super::mailbox::Receive;
 use crate::meta::MetaLink;
 use crate::replication::snapshot_fetch::{FetchError, FetchedCheckpoint, fetch};
 
@@ -117,10 +118,10 @@ impl PartitionActor {
 
     /// Campaigns again if the partition has never had an owner. When it was created, the other
     /// replicas may not have been running yet to vote.
-    pub(super) fn begin(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn begin(&mut self) {
         let status = self.shell.status();
         if status.leader.is_none() && status.term == Term(0) && self.shall_campaign() {
-            self.step(Input::Campaign, ctx);
+            self.step(Input::Campaign);
         }
     }
 
@@ -146,10 +147,10 @@ impl PartitionActor {
     }
 
     /// Takes the next step towards the planned placement, if this node is responsible for it.
-    pub(super) fn reconcile_placement(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn reconcile_placement(&mut self) {
         self.place.report_ticks = self.place.report_ticks.saturating_sub(1);
         if !self.shell.leads() {
-            return self.begin(ctx);
+            return self.begin();
         }
         let Some(placement) = self.placement() else { return };
         let Placement { wanted, leader, .. } = &placement;
@@ -159,7 +160,7 @@ impl PartitionActor {
             && let Some(to) =
                 intact_successor(me, &damaged, &self.shell.members(), &self.shell.progress())
         {
-            return self.step(Input::TransferLeader { to }, ctx);
+            return self.step(Input::TransferLeader { to });
         }
         let learners = cluster.learners(self.group);
         // Do not transfer leadership back to a node that is shutting down.
@@ -172,11 +173,11 @@ impl PartitionActor {
         // A replica that is stepping down takes no steps that could reclaim leadership.
         if let Some(input) = next.filter(|_| self.place.stepping_down.is_empty()) {
             let may_step = match &input {
-                Input::ChangeMembers { members, .. } => self.may_hand_over(&members.voters, ctx),
+                Input::ChangeMembers { members, .. } => self.may_hand_over(&members.voters),
                 _ => true,
             };
             if may_step {
-                self.step(input, ctx);
+                self.step(input);
             }
         }
         let members = self.shell.members();
@@ -198,9 +199,9 @@ impl PartitionActor {
     /// Starts fetching a checkpoint to replace truncated log entries. Aborts any fetch from a
     /// former leader: it may be slow for the same reason that it lost leadership, and both fetches
     /// would write the same files.
-    pub(super) fn fetch(&mut self, asked: Fetch, ctx: &mut Context<Self>) {
+    pub(super) fn fetch(&mut self, asked: Fetch) {
         drop(self.place.fetching.take());
-        let own = ctx.address();
+        let own = self.mailbox.addr().clone();
         self.place.fetches += 1;
         let number = self.place.fetches;
         let (store, peers, group) = (self.place.files.clone(), self.peers.clone(), self.group);
@@ -230,10 +231,8 @@ impl PartitionActor {
     }
 }
 
-impl Handler<Fetched> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Fetched { number, result }: Fetched, ctx: &mut Self::Context) {
+impl Receive<Fetched> for PartitionActor {
+    fn receive(&mut self, Fetched { number, result }: Fetched) {
         if number != self.place.fetches {
             return;
         }
@@ -241,11 +240,11 @@ impl Handler<Fetched> for PartitionActor {
         match result {
             Ok(FetchedCheckpoint { checkpoint, staged }) => {
                 self.place.staged = staged;
-                self.step(Input::Fetched { checkpoint }, ctx);
+                self.step(Input::Fetched { checkpoint });
             }
             Err(error) => {
                 tracing::warn!(group = %self.group, %error, "failed to fetch a checkpoint");
-                self.step(Input::FetchFailed, ctx);
+                self.step(Input::FetchFailed);
             }
         }
     }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use actix::Context;
 use alluvium_core::meta::KEEPS_HISTORY;
 use alluvium_core::partition::Command;
 
@@ -15,16 +14,16 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(3_600);
 impl PartitionActor {
     /// Stops the expiry of named producers, once every member understands the command. Call this
     /// before proposing a command that could expire one.
-    pub(super) fn keep_named_producers(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn keep_named_producers(&mut self) {
         let is_due = self.shell.leads() && !self.shell.machine().keeps_named_producers();
         if is_due && KEEPS_HISTORY <= self.peers.cluster().known().version {
-            self.propose_own(&Command::Expire { producers: Vec::new() }, ctx);
+            self.propose_own(&Command::Expire { producers: Vec::new() });
         }
     }
 
     /// Advances the partition's time, and expires the idle producers that the catalog does not
     /// keep.
-    pub(super) fn expire_producers(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn expire_producers(&mut self) {
         let Some(now) = self.peers.cluster().clock().for_expiry() else { return };
         if now.since(self.clocked_at) < CLOCK_INTERVAL {
             return;
@@ -39,9 +38,9 @@ impl PartitionActor {
             expiring().filter(|(_, state)| state.is_idle(now)).map(|(id, _)| id).collect();
         let is_listed = machine.keeps_named_producers() && !producers.is_empty();
         let command = Command::Clock { now: self.peers.cluster().clock().now() };
-        self.propose_own(&command, ctx);
+        self.propose_own(&command);
         if is_listed {
-            self.propose_own(&Command::Expire { producers }, ctx);
+            self.propose_own(&Command::Expire { producers });
         }
     }
 }

@@ -10,13 +10,14 @@
 //! the replica here again meanwhile, the first to act decides: either the replica resumes and the
 //! confirmation becomes void, or the supervisor removes it and it stays silent.
 
-use actix::{AsyncContext, Context, Handler, Message};
+use actix::Message;
 use alluvium_core::ids::{GroupId, NodeId, Term};
 use alluvium_core::replica::Goal;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::PartitionActor;
+use super::mailbox::Receive;
 
 /// Ticks between two removal requests.
 const REQUEST_TICKS: u32 = 5;
@@ -134,7 +135,7 @@ impl RemovalState {
 
 impl PartitionActor {
     /// Requests removal if the replica is no longer placed here. Called on each tick.
-    pub(super) fn leave_when_due(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn leave_when_due(&mut self) {
         self.leaving.tick();
         let is_wanted = self.peers.cluster().hosts(self.group);
         self.leaving.resume_if_due(is_wanted);
@@ -149,7 +150,7 @@ impl PartitionActor {
         self.leaving.ticks = REQUEST_TICKS;
         let number = self.leaving.asked;
         let (peers, group, term) = (self.peers.clone(), self.group, self.shell.status().term);
-        let own = ctx.address();
+        let own = self.mailbox.addr().clone();
         self.peers.io().spawn(async move {
             let cluster = peers.cluster();
             let owner = cluster.owner(group);
@@ -167,10 +168,8 @@ impl PartitionActor {
     }
 }
 
-impl Handler<RemovalResponse> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, answer: RemovalResponse, _ctx: &mut Self::Context) {
+impl Receive<RemovalResponse> for PartitionActor {
+    fn receive(&mut self, answer: RemovalResponse) {
         let is_wanted = self.peers.cluster().hosts(self.group);
         if let Some(removes) = self.leaving.answered(&answer, is_wanted) {
             let GroupId(group) = self.group;
@@ -181,10 +180,8 @@ impl Handler<RemovalResponse> for PartitionActor {
     }
 }
 
-impl Handler<LetGo> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, LetGo { caller, term, reply }: LetGo, _ctx: &mut Self::Context) {
+impl Receive<LetGo> for PartitionActor {
+    fn receive(&mut self, LetGo { caller, term, reply }: LetGo) {
         let may_go = self.may_go(caller, term);
         if may_go {
             self.leaving.let_go.push((caller, AWAY_TICKS));

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use actix::Context;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::meta::version::RETENTION_EXEMPTIONS;
 use alluvium_core::partition::Command;
@@ -17,7 +16,7 @@ const EXEMPT_RETRY: Duration = Duration::from_secs(1);
 impl PartitionActor {
     /// Proposes a later start when old segments have outlived the stream's retention or exceed
     /// its size, or after DeleteRecords.
-    pub(super) fn retain_if_due(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn retain_if_due(&mut self) {
         let stream = self.log.stream();
         let keep = stream.definition.retention;
         if !stream.definition.expires() {
@@ -42,12 +41,12 @@ impl PartitionActor {
             &view.segments[..bytes_max.map_or(0, |max| retention::count_beyond(sizes, max))];
         let by_size = excess.iter().map(|segment| segment.end).rfind(|end| *end <= held);
         let requested = self.peers.cluster().known().holds.cleanup(stream.id, self.number).start;
-        self.delete_before(start.max(by_size.unwrap_or_default()).max(requested.min(held)), ctx);
+        self.delete_before(start.max(by_size.unwrap_or_default()).max(requested.min(held)));
     }
 
     /// Records that the events up to here are exempt and later ones are not, if the stream is from
     /// an older release and every member understands the command.
-    pub(super) fn record_exempt_if_due(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn record_exempt_if_due(&mut self) {
         let is_due = self.has_unrecorded_exempt()
             && RETENTION_EXEMPTIONS <= self.peers.cluster().known().version
             && self.exempt_proposed.as_ref().is_none_or(|since| EXEMPT_RETRY < since.elapsed());
@@ -73,7 +72,7 @@ impl PartitionActor {
             );
         }
         self.exempt_proposed = Some(Stopwatch::start());
-        self.propose_own(&Command::Exempt(exempt), ctx);
+        self.propose_own(&Command::Exempt(exempt));
     }
 
     /// Returns the exempt events. Until their end is recorded, that is all events.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{AsyncContext, Context, Handler, Message};
+use actix::Message;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::{Index, Offset, ViewId};
 use alluvium_core::partition::seal::SealPolicy;
@@ -15,6 +15,7 @@ use alluvium_store::{
 use tokio::sync::oneshot;
 
 use super::PartitionActor;
+use super::mailbox::Receive;
 use crate::error::ReadError;
 
 /// The thresholds for sealing.
@@ -122,7 +123,7 @@ fn back_off(wait: Duration) -> State {
 impl PartitionActor {
     /// Seals the tail on request, or if its size, its age, memory pressure, a full disk or the log
     /// size requires it.
-    pub(super) fn seal_if_due(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn seal_if_due(&mut self) {
         let now = self.peers.cluster().clock().physical();
         match self.sealing.state {
             State::Idle => {}
@@ -139,7 +140,7 @@ impl PartitionActor {
         let Some(checkpoint) = self.shell.checkpoint() else {
             return;
         };
-        let addr = ctx.address();
+        let addr = self.mailbox.addr().clone();
         // A partition runs one seal at a time, so this notice is bounded.
         let done = Box::new(move |result| addr.do_send(Sealed(result)));
         let end = self.shell.machine().end();
@@ -218,18 +219,16 @@ impl PartitionActor {
     }
 }
 
-impl Handler<Sealed> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Sealed(result): Sealed, ctx: &mut Self::Context) {
+impl Receive<Sealed> for PartitionActor {
+    fn receive(&mut self, Sealed(result): Sealed) {
         match result {
             Ok(through) => {
                 let before = std::mem::replace(&mut self.sealing.state, State::Idle);
-                self.step(Input::Truncate { through }, ctx);
+                self.step(Input::Truncate { through });
                 let State::InProgress { checkpoint, callers } = before else { return };
                 reply_all(callers, &Ok(()));
                 if std::mem::take(&mut self.place.wanted) {
-                    self.step(Input::OfferCheckpoint { checkpoint }, ctx);
+                    self.step(Input::OfferCheckpoint { checkpoint });
                 }
             }
             Err(error) => {
@@ -254,20 +253,16 @@ fn reply_all(callers: Vec<SealCaller>, sealed: &Result<(), ReadError>) {
     }
 }
 
-impl Handler<Seal> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Seal(caller): Seal, ctx: &mut Self::Context) {
+impl Receive<Seal> for PartitionActor {
+    fn receive(&mut self, Seal(caller): Seal) {
         self.sealing.asked.push(caller);
-        self.seal_if_due(ctx);
+        self.seal_if_due();
     }
 }
 
-impl Handler<Trim> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, Trim(start, checked, caller): Trim, ctx: &mut Self::Context) {
-        self.compact_before(start, checked, ctx);
+impl Receive<Trim> for PartitionActor {
+    fn receive(&mut self, Trim(start, checked, caller): Trim) {
+        self.compact_before(start, checked);
         reply_all(vec![caller], &Ok(()));
     }
 }

@@ -7,7 +7,6 @@
 
 use std::time::Duration;
 
-use actix::Context;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::meta::locality::sites;
 use alluvium_core::replica::{Input, Sites};
@@ -30,7 +29,7 @@ pub struct Suspension {
 
 impl PartitionActor {
     /// Passes the nodes' sites to the replica when they have changed.
-    pub(super) fn update_sites(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn update_sites(&mut self) {
         let survive = self.stream.definition.survive;
         if survive == Survive::Node {
             return;
@@ -38,7 +37,7 @@ impl PartitionActor {
         let sites = sites(survive, &self.peers.cluster().known().members);
         if self.suspension.told != sites {
             self.suspension.told = sites.clone();
-            self.step(Input::Sites(sites), ctx);
+            self.step(Input::Sites(sites));
         }
     }
 

@@ -2,34 +2,34 @@
 
 use std::sync::Arc;
 
-use actix::{AsyncContext, Context, Handler};
 use alluvium_core::replica::Input;
 
 use super::PartitionActor;
+use super::mailbox::Receive;
 use crate::ticker::{SlowTick, SubscribeWhileAwake, Tick};
 
 impl PartitionActor {
     /// Returns the actor's subscription for a ticker.
-    pub fn follower(&self, ctx: &Context<Self>) -> SubscribeWhileAwake {
+    pub fn follower(&self) -> SubscribeWhileAwake {
         SubscribeWhileAwake {
-            ticks: ctx.address().recipient(),
-            slow_ticks: ctx.address().recipient(),
+            ticks: self.mailbox.addr().clone().recipient(),
+            slow_ticks: self.mailbox.addr().clone().recipient(),
             activity: Arc::downgrade(&self.activity),
         }
     }
 
-    fn tick(&mut self, ctx: &mut Context<Self>) {
+    fn tick(&mut self) {
         let _turn = self.activity.turn();
-        self.leave_when_due(ctx);
+        self.leave_when_due();
         if !self.leaving.is_silent() {
-            self.update_sites(ctx);
+            self.update_sites();
             self.tick_writer();
-            self.step(Input::Tick, ctx);
-            self.reconcile_placement(ctx);
-            self.record_exempt_if_due(ctx);
-            self.follow_holds(ctx);
+            self.step(Input::Tick);
+            self.reconcile_placement();
+            self.record_exempt_if_due();
+            self.follow_holds();
             if self.shell.machine().producers().any(|(id, _)| !id.is_node()) {
-                self.keep_named_producers(ctx);
+                self.keep_named_producers();
             }
             self.activity.set_lag(self.shell.lag());
         }
@@ -49,25 +49,21 @@ impl PartitionActor {
     }
 }
 
-impl Handler<Tick> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, _tick: Tick, ctx: &mut Self::Context) {
-        self.tick(ctx);
+impl Receive<Tick> for PartitionActor {
+    fn receive(&mut self, _tick: Tick) {
+        self.tick();
     }
 }
 
-impl Handler<SlowTick> for PartitionActor {
-    type Result = ();
-
-    fn handle(&mut self, _tick: SlowTick, ctx: &mut Self::Context) {
+impl Receive<SlowTick> for PartitionActor {
+    fn receive(&mut self, _tick: SlowTick) {
         if !self.leaving.is_silent() {
-            self.step(Input::SlowTick, ctx);
+            self.step(Input::SlowTick);
         }
-        self.tick(ctx);
+        self.tick();
         if self.shell.leads() {
-            self.expire_producers(ctx);
-            self.retain_if_due(ctx);
+            self.expire_producers();
+            self.retain_if_due();
         }
     }
 }

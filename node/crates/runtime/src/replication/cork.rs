@@ -13,6 +13,7 @@ use alluvium_store::LogWriter;
 use parking_lot::Mutex;
 
 use super::commit_updates::CommitUpdates;
+use super::lending::{self, Queued};
 use crate::cluster::Outbox;
 
 /// The write and message coalescer of one arbiter.
@@ -25,18 +26,6 @@ pub struct Cork {
     /// Held commit updates. A timer task runs while any may become due.
     updates: Mutex<CommitUpdates>,
     clock: Stopwatch,
-}
-
-/// The writes that some steps have queued.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Queued {
-    /// There are none.
-    #[default]
-    Nothing,
-    /// All are of sole voters, which have nothing else to do until they are synced.
-    OfSoleVoters,
-    /// Some are of a replica that must go on answering its peers meanwhile.
-    Replicated,
 }
 
 #[derive(Debug, Default)]
@@ -52,10 +41,14 @@ impl Cork {
         Cork { writer, outbox, corked, updates, clock: Stopwatch::start() }
     }
 
-    /// Holds a step's messages and notes its writes. Must be called on an arbiter.
-    pub fn hold(self: &Arc<Self>, sends: Vec<Envelope>, queued: Queued) {
+    /// Holds a step's messages and notes its writes. Must be called on an arbiter, or on a
+    /// lent thread, which has no other steps to wait for.
+    pub(super) fn hold(self: &Arc<Self>, sends: Vec<Envelope>, queued: Queued) {
         if sends.is_empty() && queued == Queued::Nothing {
             return;
+        }
+        if lending::note(queued) {
+            return self.outbox.send(sends);
         }
         let mut corked = self.corked.lock();
         let corked = corked.get_or_insert_with(|| {

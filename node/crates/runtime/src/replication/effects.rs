@@ -14,7 +14,8 @@ use alluvium_core::replica::{
 use alluvium_store::{LogWriter, SubmitError, WriteTask};
 use tracing::Span;
 
-use super::cork::{Cork, Queued};
+use super::cork::Cork;
+use super::lending::Queued;
 use crate::cluster::{Cluster, Outbox};
 
 /// Tells the owning actor that its writes are durable.

@@ -8,5 +8,6 @@ mod commit_updates;
 mod cork;
 pub mod effects;
 pub mod inbox;
+pub mod lending;
 pub mod link;
 pub(crate) mod snapshot_fetch;

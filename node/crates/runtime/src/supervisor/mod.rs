@@ -15,7 +15,7 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, WrapFuture};
 use alluvium_base::clock;
 use alluvium_base::metrics::{Activity, Metrics};
-use alluvium_core::ids::{GroupId, NodeId, Offset, PartitionNumber};
+use alluvium_core::ids::{GroupId, NodeId, PartitionNumber};
 use alluvium_core::meta::locality::sites;
 use alluvium_core::partition::Partition;
 use alluvium_core::replica::{Machine, Members, Replica, ReplicaConfig};
@@ -23,7 +23,7 @@ use alluvium_core::stream::Stream;
 use alluvium_core::timeline::Timeline;
 use alluvium_core::view::ViewEntry;
 use alluvium_formats::layout::Layout;
-use alluvium_store::{PartitionLog, SegmentWriter, Store, StoreError, StoreMetrics};
+use alluvium_store::{PartitionLog, SegmentWriter, Store, StoreError};
 use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, watch};
 
@@ -34,13 +34,12 @@ use crate::meta::{MetaLink, Reconcile};
 use crate::partition::forward::Forwarder;
 use crate::partition::removal::Released;
 use crate::partition::{
-    LocalReplica, MAILBOX_MESSAGES_MAX, PartitionActor, PartitionActorArgs, PartitionHandle,
-    Recency, SealLimits, Serving, Stall,
+    LocalReplica, Mailbox, PartitionActor, PartitionActorArgs, PartitionHandle, Recency,
+    SealLimits, Serving, Stall,
 };
 use crate::peer::Peers;
-use crate::replication::effects::{PersistedNotice, ReplicaIo, ReplicaShell};
+use crate::replication::effects::ReplicaShell;
 use crate::replication::inbox::Inbox;
-use crate::view::Views;
 
 pub use self::threads::PartitionThreads;
 pub use self::views::{RunningViews, StopViews, ViewThread};
@@ -366,9 +365,14 @@ impl Supervisor {
         let advanced = Arc::new(watch::Sender::new(log.view().end));
         let alone = Arc::new(AtomicBool::new(false));
         let thread = self.threads.next();
-        let parts = ActorSeed {
+        let (mailbox, unstarted) =
+            Mailbox::new(thread.arbiter.clone(), thread.ways.writer.clone(), alone.clone());
+        let notified = Arc::clone(&mailbox);
+        let notice = Box::new(move |persisted| notified.notify_persisted(persisted));
+        let shell = ReplicaShell::new(group, replica, thread.ways.clone(), notice);
+        let actor = PartitionActor::new(PartitionActorArgs {
+            mailbox: Arc::clone(&mailbox),
             advanced: advanced.clone(),
-            alone: alone.clone(),
             stream: stream.clone(),
             number,
             group,
@@ -376,27 +380,23 @@ impl Supervisor {
             peers: self.peers.clone(),
             meta: self.meta.clone(),
             files: self.store.clone(),
-            replica,
+            shell: shell.telling(alone.clone()),
             log: log.clone(),
             views: Arc::clone(&self.views.served),
-            ways: thread.ways.clone(),
             segments: self.segments.clone(),
             store: self.store.metrics(),
             limits: self.limits,
             metrics: self.metrics.clone(),
             stalls: self.stalls.clone(),
-            released: self.own.clone().expect("the supervisor has started"),
-        };
-        let ticker = thread.ticker.clone();
-        let addr = PartitionActor::start_in_arbiter(&thread.arbiter, move |ctx| {
-            let actor = parts.into_actor(ctx);
-            // Bounded by the number of partitions.
-            ticker.do_send(actor.follower(ctx));
-            actor
+            released: self.own.clone().expect("the supervisor has started").recipient(),
         });
-        forwarder.meet(LocalReplica::new(&addr));
+        // Bounded by the number of partitions.
+        thread.ticker.do_send(actor.follower());
+        unstarted.start(actor);
+        forwarder.meet(LocalReplica::new(&mailbox));
+        let addr = mailbox.addr();
         self.inbox.open(group, addr.clone().recipient(), addr.clone().recipient());
-        Ok(Serving::Running { addr, log, advanced, alone })
+        Ok(Serving::Running { mailbox, log, advanced, alone })
     }
 }
 
@@ -438,56 +438,4 @@ impl From<LoadError> for StartError {
 /// Returns the Raft configuration for a replica on this node.
 pub fn replica_config(group: GroupId, node: NodeId) -> ReplicaConfig {
     ReplicaConfig::new(group, node, clock::random_id())
-}
-
-/// The values that move to the arbiter's thread to build a partition actor.
-struct ActorSeed {
-    advanced: Arc<watch::Sender<Offset>>,
-    alone: Arc<AtomicBool>,
-    stream: Arc<Stream>,
-    number: PartitionNumber,
-    group: GroupId,
-    forwarder: Arc<Forwarder>,
-    peers: Arc<Peers>,
-    meta: MetaLink,
-    files: Arc<Store>,
-    replica: Replica<Partition>,
-    log: Arc<PartitionLog>,
-    views: Arc<Views>,
-    ways: ReplicaIo,
-    segments: SegmentWriter,
-    store: Arc<StoreMetrics>,
-    limits: SealLimits,
-    metrics: Arc<Metrics>,
-    stalls: mpsc::Sender<Stall>,
-    released: Addr<Supervisor>,
-}
-
-impl ActorSeed {
-    fn into_actor(self, ctx: &mut Context<PartitionActor>) -> PartitionActor {
-        ctx.set_mailbox_capacity(MAILBOX_MESSAGES_MAX);
-        let own = ctx.address();
-        // One notice per write of this replica, so bounded by admission.
-        let notice = Box::new(move |persisted| own.do_send(PersistedNotice(persisted)));
-        PartitionActor::new(PartitionActorArgs {
-            advanced: self.advanced,
-            stream: self.stream,
-            number: self.number,
-            group: self.group,
-            forwarder: self.forwarder,
-            peers: self.peers,
-            meta: self.meta,
-            files: self.files,
-            shell: ReplicaShell::new(self.group, self.replica, self.ways, notice)
-                .telling(self.alone),
-            log: self.log,
-            views: self.views,
-            segments: self.segments,
-            store: self.store,
-            limits: self.limits,
-            metrics: self.metrics,
-            stalls: self.stalls,
-            released: self.released.recipient(),
-        })
-    }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use actix::Context;
 use alluvium_core::ids::{Index, RequestId};
 use alluvium_core::replica::{Input, Reply};
 use alluvium_core::transaction::{Holder, LockRequest};
@@ -107,7 +106,7 @@ impl Writer {
 }
 
 impl PartitionActor {
-    pub(super) fn grant_locks(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn grant_locks(&mut self) {
         if self.writer.waiters.is_empty() || !self.knows_staged_keys() {
             return;
         }
@@ -132,7 +131,7 @@ impl PartitionActor {
         }
         self.writer.expire_waiters(now);
         if !holders.is_empty() {
-            self.step(Input::ReadIndex { request }, ctx);
+            self.step(Input::ReadIndex { request });
         }
     }
 

@@ -16,20 +16,21 @@ mod upserts;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use actix::{Context, Handler, Message};
+use actix::Message;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::growth::Routing;
 use alluvium_core::ids::{GroupId, Index, Term};
 use alluvium_core::partition::Command;
 use alluvium_core::partition::Outcome;
 use alluvium_core::replica::{Applied, Reply, Role};
-use alluvium_core::transaction::{Holder, Load, Locks, TransactionId};
+use alluvium_core::transaction::{Holder, Load, Locks, Step, TransactionId};
 use alluvium_store::Plug;
 use tokio::sync::{mpsc, oneshot};
 
 use self::locking::Waiters;
 use self::steps::Steps;
-use super::{PartitionActor, PartitionHandle, Serving};
+use super::mailbox::Receive;
+use super::{LONE_BYTES_MAX, PartitionActor, PartitionHandle, Serving};
 use crate::peer::transact::{Request, Response};
 
 /// The age from which a lock or an unfinished commit is reported as a [`Stall`].
@@ -124,17 +125,28 @@ impl PartitionHandle {
         request: Request,
         plug: Option<Plug>,
     ) -> Option<oneshot::Receiver<Response>> {
-        let Serving::Running { addr, .. } = &self.serving else { return None };
+        let Serving::Running { mailbox, .. } = &self.serving else { return None };
         let (reply, response) = oneshot::channel();
-        addr.try_send(Transact(request, Responder(reply), plug)).ok()?;
+        let is_lone = plug.is_none() && is_for_one_row(&request);
+        mailbox.send(Transact(request, Responder(reply), plug), is_lone).ok()?;
         Some(response)
     }
 }
 
-impl Handler<Transact> for PartitionActor {
-    type Result = ();
+/// Returns true for the requests of a statement by key that is in no group.
+fn is_for_one_row(request: &Request) -> bool {
+    match request {
+        Request::Lock(request, _) => request.keys.len() == 1,
+        Request::Unlock(_) | Request::UnlockRequests(..) => true,
+        Request::Step(_, Step::Prepare(write), _) => {
+            write.event_count <= 1 && write.payload.len() <= LONE_BYTES_MAX
+        }
+        Request::Step(..) | Request::Split(_) | Request::Inherit(_) => false,
+    }
+}
 
-    fn handle(&mut self, Transact(request, reply, plug): Transact, ctx: &mut Self::Context) {
+impl Receive<Transact> for PartitionActor {
+    fn receive(&mut self, Transact(request, reply, plug): Transact) {
         if self.writer.term.is_none() {
             return reply.send(Response::NotOwner);
         }
@@ -151,25 +163,25 @@ impl Handler<Transact> for PartitionActor {
             }
             Request::Split(routing) => {
                 let now = self.peers.cluster().clock().now();
-                reply.send(self.adopt_routing(routing, &Command::Split { routing, now }, ctx));
+                reply.send(self.adopt_routing(routing, &Command::Split { routing, now }));
             }
             Request::Inherit(parent) => {
-                reply.send(self.adopt_routing(parent.routing, &Command::Inherit(*parent), ctx));
+                reply.send(self.adopt_routing(parent.routing, &Command::Inherit(*parent)));
             }
             Request::Step(id, step, locks) => {
                 self.queue_step(id, step, locks, reply);
-                self.record_exempt_if_due(ctx);
+                self.record_exempt_if_due();
             }
         }
-        self.drive_writer(ctx);
-        self.propose_pending(ctx);
+        self.drive_writer();
+        self.propose_pending();
         drop(plug);
     }
 }
 
 impl PartitionActor {
     /// Does what has become possible. Runs after each request and each step of the replica.
-    pub(super) fn drive_writer(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn drive_writer(&mut self) {
         self.answer_steps();
 
         // Locks and requests do not outlive a term.
@@ -183,23 +195,18 @@ impl PartitionActor {
             std::mem::take(&mut self.writer.steps).reject_queued(&Response::NotOwner);
         }
 
-        self.grant_locks(ctx);
-        self.propose_steps(ctx);
+        self.grant_locks();
+        self.propose_steps();
     }
 
     /// Proposes a step of a growth, unless that has taken effect.
-    fn adopt_routing(
-        &mut self,
-        routing: Routing,
-        step: &Command,
-        ctx: &mut Context<Self>,
-    ) -> Response {
+    fn adopt_routing(&mut self, routing: Routing, step: &Command) -> Response {
         let partition = self.shell.machine();
         if let Some(parent) = partition.as_parent(routing) {
             return Response::Split(Box::new(parent));
         }
         if partition.transactions().load().is_none() {
-            self.propose_own(step, ctx);
+            self.propose_own(step);
         }
         Response::Accepted
     }

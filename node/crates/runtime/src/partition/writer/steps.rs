@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use actix::Context;
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::RequestId;
 use alluvium_core::partition::Command;
@@ -153,7 +152,7 @@ impl PartitionActor {
         }
     }
 
-    pub(super) fn propose_steps(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn propose_steps(&mut self) {
         if !self.writer.steps.is_due() || self.shell.is_transferring_leadership() {
             return;
         }
@@ -178,7 +177,7 @@ impl PartitionActor {
         // Entries that are not applied yet may have announced a deletion or begun a load.
         let horizon = if self.knows_staged_keys() { horizon } else { Time::default() };
         let entry = Entry { now, checked_at: partition.end(), horizon, steps };
-        self.step(Input::Propose { request, command: Command::Transact(entry).encode() }, ctx);
+        self.step(Input::Propose { request, command: Command::Transact(entry).encode() });
     }
 
     /// Takes the steps of the next entry, and records that as in flight.

@@ -1,0 +1,45 @@
+"""A statement writes to an idle sole voter on its own thread."""
+
+import re
+from pathlib import Path
+
+from federation import case
+from federation.servers import Node
+
+COUNT = 1000
+
+
+def wakeups(node):
+    """Returns how often the arbiters and the log writer have waited for work."""
+    total = 0
+    for task in Path(f"/proc/{node.process.pid}/task").iterdir():
+        try:
+            status = (task / "status").read_text()
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+        if re.match(r"Name:\t(actix|log-writer)", status):
+            total += int(re.search(r"\nvoluntary_ctxt_switches:\t(\d+)", status)[1])
+    return total
+
+
+class LoneWrites(case.Case):
+    def test_no_other_thread_is_woken(self):
+        # Only quick syncs are left to the statement, so the disk is in memory.
+        node = self.limit_disk(Node(), "1G")
+        node.sql("CREATE STREAM s (id INT)")
+        node.sql("CREATE TABLE t (id INT PRIMARY KEY, n INT)")
+        node.sql("INSERT INTO t VALUES (0, 0)")
+        session = self.enterContext(node.connect())
+        for text in ["INSERT INTO s VALUES (%s)", "UPDATE t SET n = n + %s WHERE id = 0"]:
+            before = wakeups(node)
+            self.assertLess(0, before)
+            for value in range(COUNT):
+                session.execute(text, [value], prepare=True)
+            # Ticks and an occasional slow sync wake them too.
+            self.assertLess(wakeups(node) - before, COUNT / 2, text)
+
+        node.kill()
+        node.start()
+        total = sum(range(COUNT))
+        self.assertEqual(node.sql("SELECT count(*), sum(id) FROM s"), [(COUNT, total)])
+        self.assertEqual(node.sql("SELECT n FROM t"), [(total,)])
