@@ -121,11 +121,9 @@ impl Cache {
         }
         if let Some(filter) = &mut self.filter {
             filter.reserve(puts.len());
+            filter.add(puts.iter().map(|(key, _)| key.as_slice()));
         }
         for (key, value) in puts {
-            if let Some(filter) = &mut self.filter {
-                filter.add(key);
-            }
             let is_point = self.points.update(key, value);
             if self.ranges.has(key, &mut gap) {
                 self.ranges.put(key.clone(), value.clone());
@@ -226,10 +224,9 @@ impl Stored for Cached<'_> {
         let mut values = vec![None; keys.len()];
         let mut unknown = Vec::new();
         let mut gap = Gap::default();
-        for (index, key) in keys.iter().enumerate() {
-            if filter.as_ref().is_some_and(|filter| filter.excludes(key)) {
-                continue;
-            }
+        let candidates = filter.as_ref().map(|filter| filter.candidates(keys));
+        for index in candidates.unwrap_or_else(|| (0..keys.len()).collect()) {
+            let key = keys[index];
             match points.get(key) {
                 Some(value) => values[index].clone_from(value),
                 None if ranges.has(key, &mut gap) => values[index] = ranges.get(key).cloned(),

@@ -101,21 +101,31 @@ impl KeyFilter {
         }
     }
 
-    /// Returns true if the key is certainly not stored.
-    pub fn excludes(&self, key: &[u8]) -> bool {
-        if self.unscanned.as_deref().is_some_and(|unscanned| unscanned <= key) {
-            return false;
+    /// Returns the indexes of the keys that may be stored.
+    pub fn candidates(&self, keys: &[&[u8]]) -> Vec<usize> {
+        let hashes = self.hashes(keys.iter().copied());
+        let is_unscanned = |key: &[u8]| self.unscanned.as_deref().is_some_and(|first| first <= key);
+        let mut found = Vec::from_iter(keys.iter().map(|key| is_unscanned(key)));
+        for layer in self.layers() {
+            for (found, (hash, bits)) in found.iter_mut().zip(&hashes) {
+                *found |= layer.words[layer.word_of(*hash)] & bits == *bits;
+            }
         }
-        let hash = self.hasher.hash_one(key);
-        let bits = bits_of(hash);
-        self.layers().all(|layer| layer.words[layer.word_of(hash)] & bits != bits)
+        (0..keys.len()).filter(|index| found[*index]).collect()
     }
 
-    pub fn add(&mut self, key: &[u8]) {
-        let hash = self.hasher.hash_one(key);
-        let (word, bits) = (self.open.word_of(hash), bits_of(hash));
-        self.open.key_count += usize::from(self.open.words[word] & bits != bits);
-        self.open.words[word] |= bits;
+    pub fn add<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
+        for (hash, bits) in self.hashes(keys) {
+            let word = self.open.word_of(hash);
+            self.open.key_count += usize::from(self.open.words[word] & bits != bits);
+            self.open.words[word] |= bits;
+        }
+    }
+
+    /// Returns the hash and the bits of each key. Nearly every access to a word misses the
+    /// processor's cache, and the misses overlap only in a loop that does nothing else.
+    fn hashes<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Vec<(u64, u64)> {
+        keys.map(|key| self.hasher.hash_one(key)).map(|hash| (hash, bits_of(hash))).collect()
     }
 
     /// Adds the keys of about the next `entry_count` stored entries.
@@ -130,7 +140,7 @@ impl KeyFilter {
                 next = Some(key.to_vec());
                 return ControlFlow::Break(());
             }
-            self.add(key);
+            self.add(std::iter::once(key));
             left = left.saturating_sub(1 + (key.len() + value.len()) / BYTES_PER_ENTRY);
             ControlFlow::Continue(())
         })?;
