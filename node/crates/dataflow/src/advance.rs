@@ -3,7 +3,9 @@
 //! The lock of the state moves into each blocking call. A caller that is cancelled therefore leaves
 //! a whole step behind or none, and whoever locks the state next goes on from there.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use alluvium_core::meta::version::GRAPH_FINGERPRINTS;
@@ -17,6 +19,7 @@ use alluvium_views::dataflow::{
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use futures::TryStreamExt;
+use futures::future::join;
 use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::ranges::{Pins, Ranges, ends, is_overtaken};
@@ -26,6 +29,7 @@ use crate::lender::{Lender, borrow};
 use crate::loads::with_commit_times;
 use crate::permits::StepKind;
 use crate::plan::{DataflowPlan, Scan};
+use crate::read_ahead::{GROWTH_DIVISOR, ReadAhead};
 use crate::step_size::StepSize;
 use crate::temporal::TemporalSteps;
 
@@ -50,7 +54,7 @@ pub type WriteGuard = OwnedRwLockWriteGuard<State>;
 /// The input of a step. One that does deferred work has no changes.
 pub(crate) enum Work<'a> {
     /// Events, with the tables that lend the rows which those replace.
-    Events(Ranges, &'a [Lender]),
+    Events(Ranges, &'a [Lender], &'a mut ReadAhead),
     /// The changes of other views.
     Changes(Supplied),
 }
@@ -122,6 +126,7 @@ impl Stepper<'_> {
         let temporal = TemporalSteps::prepare(self.host, self.plan, state.progress.as_ref(), &pins);
         let temporal = Box::pin(temporal).await?;
         let mut size = StepSize::new(self.dataflows.step_events_max);
+        let mut ahead = ReadAhead::default();
         let mut has_unread_mirrors = self.plan.is_layered() && !self.plan.is_derived();
         loop {
             state = Box::pin(self.erase(state, &pins)).await?;
@@ -138,7 +143,7 @@ impl Stepper<'_> {
             let mut work = Work::Changes(Supplied::default());
             if progress.takes_input() {
                 let settled = progress.settled;
-                let next = match &temporal {
+                let mut next = match &temporal {
                     Some(steps) => steps.next(&mut progress, size.events_max)?,
                     None => Ranges::next(&mut progress, pins.clone(), size.events_max)?,
                 };
@@ -165,7 +170,10 @@ impl Stepper<'_> {
                     return Ok(state);
                 }
                 progress.time = progress.time.max(self.time);
-                work = Work::Events(next, &lenders);
+                if temporal.is_none() {
+                    ahead.turn(&mut next, &progress, &pins, size);
+                }
+                work = Work::Events(next, &lenders, &mut ahead);
             }
             self.update_log(&state, &mut progress);
             state = self.step(state, work, progress, &mut size).await?;
@@ -275,7 +283,7 @@ impl Stepper<'_> {
         size: &mut StepSize,
     ) -> Result<WriteGuard, SqlError> {
         let count = match &work {
-            Work::Events(ranges, _) => ranges.count,
+            Work::Events(ranges, ..) => ranges.count,
             Work::Changes(supplied) => {
                 supplied.changes.values().map(|changes| changes.weights.len() as u64).sum()
             }
@@ -296,20 +304,32 @@ impl Stepper<'_> {
     async fn try_step(
         &self,
         mut state: WriteGuard,
-        work: Work<'_>,
+        mut work: Work<'_>,
         count: u64,
         mut progress: Progress,
         size: StepSize,
     ) -> Result<(WriteGuard, Result<(), StepError>), SqlError> {
-        let permit = self.dataflows.steps.acquire(self.kind(count, size)).await?;
+        let mut acquire = pin!(self.dataflows.steps.acquire(self.kind(count, size)));
+        let permit = match futures::poll!(&mut acquire) {
+            Poll::Ready(permit) => permit?,
+            Poll::Pending => {
+                // A step that waits may hold no events, and has no idle core to read further ones.
+                if let Work::Events(ranges, _, ahead) = &mut work {
+                    ranges.batches.clear();
+                    ahead.clear();
+                }
+                acquire.await?
+            }
+        };
 
         // Read the events. The one event of the smallest step may have any size.
         let mut events = Vec::new();
         let mut bytes_left = if size.is_smallest { usize::MAX } else { permit.bytes };
         let mut requests = Vec::new();
+        let mut reading = None;
         let mut supplied = match work {
             Work::Changes(supplied) => supplied,
-            Work::Events(ranges, lenders) => {
+            Work::Events(ranges, lenders, ahead) => {
                 let Some(found) = self.events(&ranges, &mut progress, &mut bytes_left).await?
                 else {
                     return Ok((state, Err(StepError::TooLarge)));
@@ -319,6 +339,12 @@ impl Stepper<'_> {
                     let (_, pins) = &ranges.pins[&lender.to.table.id];
                     requests.push((lender.clone(), pins.clone()));
                 }
+                if ahead.expected().is_some() {
+                    let bytes = permit.bytes - bytes_left;
+                    let growth = bytes_left.min(bytes / GROWTH_DIVISOR);
+                    bytes_left -= growth;
+                    reading = Some((ahead, bytes + growth));
+                }
                 Supplied::default()
             }
         };
@@ -326,15 +352,21 @@ impl Stepper<'_> {
         let limits = self.limits(&state, size, count, bytes_left.min(permit.bytes));
         let plan = Arc::clone(self.plan);
         let dataflows = Arc::clone(&self.dataflows);
-        blocking(move || {
+        let stepping = blocking(move || {
             let outcome = borrow(&plan, &requests, bytes_left).and_then(|replaced| {
                 supplied.replaced = replaced;
                 state.step(&plan, &events, &supplied, progress, &limits, &dataflows)
             });
             drop(permit);
             (state, outcome)
-        })
-        .await
+        });
+        let Some((ahead, bytes)) = reading else { return stepping.await };
+        let (stepped, ()) = join(stepping, Box::pin(self.read_early(ahead, bytes))).await;
+        let (state, outcome) = stepped?;
+        if outcome.is_err() || !state.progress.as_ref().is_some_and(Progress::takes_input) {
+            ahead.clear();
+        }
+        Ok((state, outcome))
     }
 
     /// Returns the limits of a step of `count` events.
@@ -386,9 +418,11 @@ impl Stepper<'_> {
             }
             let unread = self.beyond_inherited(index, &ranges.pins, progress);
             let pins = unread.as_ref().unwrap_or(&ranges.pins);
-            let Some(batches) = self.read(scan, pins, bytes_left).await? else {
-                return Ok(None);
+            let batches = match ranges.batches.get(index).filter(|_| unread.is_none()) {
+                Some(read) => read.iter().map(|it| charged(it.clone(), bytes_left)).collect(),
+                None => self.read(scan, pins, bytes_left).await?,
             };
+            let Some(batches) = batches else { return Ok(None) };
             let conformed = |batch: RecordBatch| {
                 conform(&node.schema, batch.columns().into(), batch.num_rows())
             };
@@ -405,6 +439,18 @@ impl Stepper<'_> {
         Ok(Some(events))
     }
 
+    /// Reads the events of the next step unless they take more than `bytes_left`. If that fails,
+    /// the step reads them again and reports the error.
+    async fn read_early(&self, ahead: &mut ReadAhead, mut bytes_left: usize) {
+        let Some(pins) = ahead.expected() else { return };
+        let mut batches = Vec::new();
+        for scan in &self.plan.scans {
+            let Ok(Some(found)) = self.read(scan, pins, &mut bytes_left).await else { return };
+            batches.push(found);
+        }
+        ahead.fill(batches);
+    }
+
     /// Reads the events of a scan. Returns `None` if they take more than `bytes_left`.
     async fn read(
         &self,
@@ -419,14 +465,18 @@ impl Stepper<'_> {
         }
         let mut rows = self.host.read_events(stream, pins, &scan.columns).await?;
         while let Some(batch) = rows.try_next().await? {
-            let bytes =
-                2 * own_bytes(&batch) + ITEM_BYTES * item_count(&batch, 0..batch.num_rows());
-            let Some(left) = bytes_left.checked_sub(bytes) else { return Ok(None) };
-            *bytes_left = left;
+            let Some(batch) = charged(batch, bytes_left) else { return Ok(None) };
             batches.push(batch);
         }
         Ok(Some(batches))
     }
+}
+
+/// Returns a batch of events if `bytes_left` covers the memory that a step needs for it.
+fn charged(batch: RecordBatch, bytes_left: &mut usize) -> Option<RecordBatch> {
+    let bytes = 2 * own_bytes(&batch) + ITEM_BYTES * item_count(&batch, 0..batch.num_rows());
+    *bytes_left = bytes_left.checked_sub(bytes)?;
+    Some(batch)
 }
 
 fn has_no_index_work(state: &State) -> bool {

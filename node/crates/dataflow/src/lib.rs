@@ -13,7 +13,7 @@
 //! 1. [`plan`] and [`pins`]: the inputs. [`copies`] holds this node's copies until their `removal`.
 //! 2. [`maintainer`] locks a copy and chooses its frontier. [`advance`] steps it there, over the
 //!    events that [`ranges`] chooses, and `state` writes the steps, in a backlog through
-//!    [`write_behind`]. [`step_size`] keeps them within their memory, and
+//!    [`write_behind`] and with a `read_ahead`. [`step_size`] keeps them within their memory, and
 //!    [`permits`] admits them. `added_columns` keeps the state of a table
 //!    through `ADD COLUMN`, and `hot` keeps what steps use in memory. [`temporal`] orders the steps
 //!    of a temporal join, and `loads` (with `load_ends`) gives it the commit time of a large
@@ -79,6 +79,7 @@ pub mod pins;
 pub mod plan;
 pub mod ranges;
 pub mod rates;
+mod read_ahead;
 pub mod reading;
 pub mod recovery;
 pub mod remote;

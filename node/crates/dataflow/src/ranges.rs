@@ -24,6 +24,7 @@ use crate::pins::PartitionPin;
 pub type Pins = BTreeMap<StreamId, (Arc<Stream>, Vec<PartitionPin>)>;
 
 /// The events of one step.
+#[derive(Default)]
 pub(super) struct Ranges {
     pub pins: Pins,
     pub count: u64,
@@ -31,6 +32,8 @@ pub(super) struct Ranges {
     pub scans: Option<Vec<usize>>,
     /// The loads among the events that temporal joins get.
     pub loads: Vec<LoadedRows>,
+    /// The events for each scan, if they were [read ahead](crate::read_ahead).
+    pub batches: Vec<Vec<RecordBatch>>,
     /// The partition that loads a snapshot, and the snapshot's offset. No other one has events.
     loading: Option<((StreamId, PartitionNumber), Offset)>,
 }
@@ -120,7 +123,7 @@ impl Ranges {
                 progress.frontiers.entry(stream.id).or_default().0.insert(pin.partition, pin.end);
             }
         }
-        Ok(Ranges { pins, count: events_max - left, scans: None, loads: Vec::new(), loading: None })
+        Ok(Ranges { pins, count: events_max - left, ..Ranges::default() })
     }
 
     fn of_snapshot(
@@ -143,7 +146,7 @@ impl Ranges {
         let count = backlog(pin);
         let snapshot = progress.next(partition.0, partition.1);
         let loading = Some((partition, snapshot));
-        Ok(Ranges { pins, count, scans: None, loads: Vec::new(), loading })
+        Ok(Ranges { pins, count, loading, ..Ranges::default() })
     }
 
     /// Returns the events of a table that the step applies, and records the end of a snapshot.

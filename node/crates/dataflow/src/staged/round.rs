@@ -23,6 +23,7 @@ use crate::copies::blocking;
 use crate::feed::Update;
 use crate::maintainer::changed;
 use crate::ranges::{Pins, Ranges, has_events_from, is_overtaken};
+use crate::read_ahead::ReadAhead;
 use crate::request::Frontiers;
 use crate::round_request::Counters;
 use crate::step_size::StepSize;
@@ -261,6 +262,8 @@ impl Shard {
     async fn read(&self, mut state: WriteGuard, cut: &Frontiers) -> Result<WriteGuard, SqlError> {
         let pins = self.pin_own(self.progress(&mut state)?, cut).await?;
         let mut size = StepSize::new(self.of.events_per_step()?);
+        // This stays empty, because other shards use the other cores.
+        let mut ahead = ReadAhead::default();
         loop {
             state = self.finish_deferred(state, &mut size).await?;
             let mut progress = self.progress(&mut state)?.clone();
@@ -270,8 +273,8 @@ impl Shard {
                 return Ok(state);
             }
             self.copy.rounds.counters.lock().events += ranges.count;
-            state =
-                self.stepper().step(state, Work::Events(ranges, &[]), progress, &mut size).await?;
+            let work = Work::Events(ranges, &[], &mut ahead);
+            state = self.stepper().step(state, work, progress, &mut size).await?;
         }
     }
 

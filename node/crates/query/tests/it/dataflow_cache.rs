@@ -109,3 +109,20 @@ async fn a_backlog_goes_on_after_any_of_its_writes_has_failed() {
         assert_eq!(world.rows("TABLE v").await, world.rows(TOTALS).await, "{writes_left}");
     }
 }
+
+#[tokio::test]
+async fn a_backlog_has_each_event_once_although_its_steps_change_their_size() {
+    let query = "SELECT id, count(*) AS n, sum(length(text)) AS total \
+                 FROM notes JOIN items ON id = item GROUP BY id ORDER BY id";
+    let world = shop(TOTALS, 0).await;
+    world.host.restart_dataflows(1 << 20, 16);
+    // A step with many long notes is too large, so the events that were read ahead are not its own.
+    let script = format!(
+        "CREATE STREAM notes (item BIGINT, text TEXT) WITH (partitions = 2);
+         INSERT INTO notes SELECT n % 20, repeat('x', CASE WHEN n % 100 < 20 THEN 40000 ELSE n END)
+         FROM generate_series(1, 500) AS g (n);
+         CREATE MATERIALIZED VIEW noted AS {query}"
+    );
+    world.script(&script).await;
+    assert_eq!(world.rows("TABLE noted").await, world.rows(query).await);
+}
