@@ -7,7 +7,7 @@ use crate::peers;
 /// The parts with a large peer, each with its module and its packages. Pathway 0.33 cannot import
 /// the newest OpenTelemetry.
 const PEERS: [(&str, (&str, &str)); 2] = [
-    ("nexmark", ("pyflink", "apache-flink-libraries")),
+    ("nexmark", ("pyspark", "apache-flink-libraries pyspark~=4.3.0")),
     ("top3", ("pathway", "pathway opentelemetry-sdk<1.41")),
 ];
 

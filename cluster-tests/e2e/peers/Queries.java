@@ -15,6 +15,7 @@ public class Queries {
     public static void main(String[] arguments) throws Exception {
         TableEnvironment tables = TableEnvironment.create(EnvironmentSettings.inStreamingMode());
         tables.getConfig().set("parallelism.default", arguments[0]);
+        tables.getConfig().set("pipeline.object-reuse", "true");
         tables.getConfig().set("table.exec.mini-batch.enabled", "true");
         tables.getConfig().set("table.exec.mini-batch.allow-latency", "1 s");
         tables.getConfig().set("table.exec.mini-batch.size", "50000");

@@ -1,6 +1,6 @@
 """The queries of Nexmark as materialized views, beside Flink SQL.
 
-NEXMARK_EVENTS sets the number of events. NEXMARK_QUERIES selects queries, as in "q0,q5".
+README.md lists the environment variables that choose the size and the queries.
 """
 
 import contextlib
@@ -18,10 +18,11 @@ from typing import NamedTuple
 import duckdb
 import pyarrow
 import pyarrow.parquet
-from local_nodes import BATCH_ROWS, REPETITIONS, Node, cluster, head, median, row, seconds
+from local_nodes import BATCH_ROWS, Node, cluster, head, row, seconds
 
 HERE = pathlib.Path(__file__).resolve().parent
-EVENTS = int(os.environ.get("NEXMARK_EVENTS", "500000"))
+EVENTS = int(os.environ.get("NEXMARK_EVENTS", "10000000"))
+RUNS = int(os.environ.get("NEXMARK_RUNS", "1"))
 SUBTASKS = os.cpu_count() or 1
 MODES = ("appended while the view exists", "stored before the view is created")
 
@@ -123,7 +124,7 @@ def maintain(node: Node, query: str, data: dict[str, pyarrow.Table]) -> tuple[Co
 
 def median_costs(node: Node, query: str, data: dict[str, pyarrow.Table]) -> list[Cost]:
     """Returns the medians of each of MODES."""
-    runs = [maintain(node, query, data) for _ in range(REPETITIONS)]
+    runs = [maintain(node, query, data) for _ in range(RUNS)]
     by_mode = zip(*runs, strict=True)
     return [Cost(*map(statistics.median, zip(*costs, strict=True))) for costs in by_mode]
 
@@ -223,7 +224,7 @@ def run(binary: str) -> None:
             if name == "q6":
                 row(name, own[0].seconds, "not supported", "")
                 continue
-            peer = median(flink.maintain, theirs[name])
+            peer = statistics.median(flink.maintain(theirs[name]) for _ in range(RUNS))
             results.append((own, peer))
             events += sum(len(rows) for rows in inputs(query, data).values())
             row(name, own[0].seconds, peer, peer / own[0].seconds)

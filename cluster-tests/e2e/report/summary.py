@@ -75,7 +75,6 @@ def _query_targets(tables: Tables) -> Iterator[Target]:
 
 def _view_targets(tables: Tables) -> Iterator[Target]:
     name = "[Nexmark](#view-maintenance), rate over Flink's"
-    name += " (the target is for 10 M events in Parquet)"
     yield Target(name, tables["nexmark"].figures("geometric mean", 7), least=4)
     name = "the same for a view that is built over stored events"
     yield Target(name, tables["nexmark-costs"].figures("^stored", 1), least=10)
@@ -127,7 +126,7 @@ def headlines(tables: Tables) -> Table:
         "prepared one-row statements": f"{prepared} of PostgreSQL's rate",
         "pgbench's transactions": f"{transactions} of PostgreSQL's rate",
         "Nexmark's views": f"{tables['nexmark'].figure('geometric mean', 7):.2f} times Flink's "
-        "rate (geometric mean), but Flink's time includes parsing CSV",
+        "rate (geometric mean), with durable input and stored results",
         "writable again after a failure": f"medians of {span(killed, 0)} ms for a killed process, "
         f"and of {span([it / 1e3 for it in lost], 1)} s for a machine that is frozen or cut off",
     }
