@@ -1,8 +1,11 @@
-"""A statement writes to an idle sole voter on its own thread."""
+"""The writes of a single client, which run on its statement's thread."""
 
+import itertools
 import re
+import threading
 from pathlib import Path
 
+import psycopg
 from federation import case
 from federation.servers import Node
 
@@ -43,3 +46,17 @@ class LoneWrites(case.Case):
         total = sum(range(COUNT))
         self.assertEqual(node.sql("SELECT count(*), sum(id) FROM s"), [(COUNT, total)])
         self.assertEqual(node.sql("SELECT n FROM t"), [(total,)])
+
+    def test_a_write_that_a_stopping_node_has_committed_is_acknowledged(self):
+        node = self.enterContext(Node())
+        node.sql("CREATE STREAM s (id INT)")
+        ids, acknowledged = itertools.count(), []
+        for _ in range(5):
+            with node.connect() as session, self.assertRaises(psycopg.OperationalError):
+                threading.Timer(0.2, node.process.terminate).start()
+                for value in itertools.islice(ids, 1_000_000):
+                    session.execute("INSERT INTO s VALUES (%s)", [value], prepare=True)
+                    acknowledged.append((value,))
+            self.assertEqual(node.process.wait(60), 0)
+            node.start()
+            self.assert_rows(node.sql("SELECT id FROM s ORDER BY id"), acknowledged)

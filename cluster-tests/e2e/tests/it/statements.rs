@@ -32,7 +32,7 @@ async fn writes_by_key_commit_in_groups() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_lone_write_wakes_no_other_thread() -> Result<()> {
+async fn lone_writes_wake_no_other_thread_and_outlast_a_stop() -> Result<()> {
     run(&["unittest", "statements.test_lone_writes"]).await
 }
 

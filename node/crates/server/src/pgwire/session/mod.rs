@@ -19,6 +19,7 @@ mod type_lookup;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_formats::sql::script::split_statements;
@@ -150,8 +151,7 @@ impl Session {
             let idle = self.idle_too_long();
             let message = tokio::select! {
                 biased;
-                // A dropped sender also means stop. The borrowed value is released immediately.
-                () = async { drop(stopped.wait_for(|stopped| *stopped).await) } => {
+                () = until_stopped(&mut stopped, self.is_busy) => {
                     Err(Fault::fatal("57P01", "the node is stopping"))
                 }
                 error = resources.expiry() => Err(Fault::fatal("57P01", error.to_string())),
@@ -348,4 +348,15 @@ fn fault(sql: &str, error: &StatementError) -> Fault {
 /// Returns a protocol violation error.
 fn protocol_violation(reason: impl std::fmt::Display) -> Fault {
     Fault::error("08P01", reason.to_string())
+}
+
+/// Completes when the node stops. A request that has begun gets time to reach its `Sync`, because
+/// drivers discard its results after a fatal error, although its writes have committed.
+async fn until_stopped(stopped: &mut watch::Receiver<bool>, is_busy: bool) {
+    const SYNC_WAIT_MAX: Duration = Duration::from_secs(1);
+    // A dropped sender also means stop. The borrowed value is released immediately.
+    drop(stopped.wait_for(|stopped| *stopped).await);
+    if is_busy {
+        tokio::time::sleep(SYNC_WAIT_MAX).await;
+    }
 }
