@@ -92,6 +92,20 @@ class GroupCommit(case.Case):
         self.assertEqual(Counter(found), Counter([*range(1, 37), *["57014"] * 36]))
         self.assertEqual(self.node.sql("SELECT n FROM t WHERE id = 1"), [(0,)])
 
+    def test_no_write_fails_while_other_columns_change(self):
+        self.start(1)
+        changes = ["ADD COLUMN a INT", "RENAME COLUMN a TO b", "DROP COLUMN b"]
+
+        def add(session, client, turn):
+            if client == 0:
+                session.execute(f"ALTER TABLE t {changes[turn % 3]}")
+                return []
+            return [outcome(session, ADD, 1, 0) for _ in range(10)]
+
+        found = Counter(itertools.chain(*self.crowd(add, 15)))
+        self.assertEqual(found, Counter(range(1, 1 + 15 * 10 * (CLIENTS - 1))))
+        self.check_view()
+
     def test_one_node(self):
         self.start(1)
         self.check_hot_key()

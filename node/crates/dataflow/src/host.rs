@@ -132,8 +132,8 @@ pub trait ShardHost: DataflowHost {
     ) -> Result<Vec<PartitionPin>, SqlError>;
 }
 
-/// The statement is retried once after this error.
+/// The statement is planned again after this error.
 pub fn changed(view: &View) -> SqlError {
     let name = &view.definition.name;
-    SqlError::not_found(format!("\"{name}\" has just changed; try again"))
+    SqlError::outdated(format!("\"{name}\" has just changed; try again"))
 }

@@ -191,7 +191,7 @@ impl Shards {
             }
             let name = &self.view.definition.name;
             if !self.is_in_catalog() {
-                return Err(SqlError::not_found(format!("\"{name}\" has just changed; try again")));
+                return Err(SqlError::outdated(format!("\"{name}\" has just changed; try again")));
             }
             tokio::time::sleep(PAUSE).await;
         }

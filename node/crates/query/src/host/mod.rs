@@ -88,7 +88,7 @@ pub enum HostError {
     },
     /// The stream was altered after the statement had resolved its names, and before it had any
     /// effect.
-    #[error("stream \"{name}\" was altered during the statement; try again")]
+    #[error("\"{name}\" was altered during the statement; try again")]
     StreamChanged {
         /// The stream's name.
         name: String,
@@ -172,8 +172,8 @@ impl From<HostError> for SqlError {
     fn from(error: HostError) -> SqlError {
         let reason = error.to_string();
         match error {
+            HostError::StreamChanged { .. } => SqlError::outdated(reason),
             HostError::UnknownStream { .. }
-            | HostError::StreamChanged { .. }
             | HostError::UnknownView { .. }
             | HostError::Foreign(ForeignRefusal::Unknown(_))
             | HostError::UnknownQuery { .. } => SqlError::not_found(reason),

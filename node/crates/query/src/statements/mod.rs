@@ -29,6 +29,8 @@ pub(crate) mod transaction;
 mod truncate;
 pub(crate) mod view;
 
+use std::time::Duration;
+
 use alluvium_core::meta::access::Privilege;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::parser::Statement;
@@ -80,9 +82,16 @@ pub(crate) fn run_prepared<'a>(
     })
 }
 
-/// Runs a statement. If a name is unknown, outdated or denied, retries once after the catalog
-/// has caught up, and again whenever a deletion or the copy of a table has overtaken it. This is
-/// safe because a statement has no effect until all of its names are resolved.
+/// The most retries of a statement whose plan is outdated. One `ALTER` can cause several, because
+/// concurrent statements change the copy of a table between its old and its new plan.
+const OUTDATED_RETRIES_MAX: u32 = 12;
+
+/// The pause before such a retry grows by this much each time.
+const OUTDATED_PAUSE: Duration = Duration::from_millis(2);
+
+/// Runs a statement. If a name is unknown, outdated or denied, retries after the catalog has caught
+/// up, and again whenever a deletion or the copy of a table has overtaken it. This is safe because
+/// a statement has no effect until all of its names are resolved.
 async fn run_with_catch_up(
     context: &Context,
     sql: &str,
@@ -90,7 +99,7 @@ async fn run_with_catch_up(
     freshness: Freshness,
     prepared: Option<&PreparedPlan>,
 ) -> Result<QueryResult, SqlError> {
-    let mut has_caught_up = false;
+    let mut retry_count = 0;
     loop {
         let (before, _) = context.host.catalogs();
         let error = match run_one(context, sql, parameters, freshness.clone(), prepared).await {
@@ -104,11 +113,14 @@ async fn run_with_catch_up(
         if is_replaced || deletions::changed(&before, &after).next().is_some() {
             continue;
         }
-        if has_caught_up {
-            return Err(error);
+        if retry_count != 0 {
+            if !error.is_outdated() || OUTDATED_RETRIES_MAX <= retry_count {
+                return Err(error);
+            }
+            tokio::time::sleep(OUTDATED_PAUSE * retry_count).await;
         }
         context.host.catch_up().await?;
-        has_caught_up = true;
+        retry_count += 1;
     }
 }
 

@@ -68,6 +68,7 @@ pub struct SqlError {
     location: Option<Location>,
     retry_after: Option<Duration>,
     is_lost_lease: bool,
+    is_outdated: bool,
     /// The problem and its remedy.
     reason: String,
 }
@@ -77,7 +78,15 @@ impl SqlError {
     pub fn new(kind: ErrorKind, reason: impl Into<String>) -> SqlError {
         let state = SqlState::of_kind(kind);
         let reason = reason.into();
-        SqlError { kind, state, location: None, retry_after: None, is_lost_lease: false, reason }
+        SqlError {
+            kind,
+            state,
+            location: None,
+            retry_after: None,
+            is_lost_lease: false,
+            is_outdated: false,
+            reason,
+        }
     }
 
     /// Marks this as the error of a request that only the node with a lease could serve.
@@ -90,6 +99,16 @@ impl SqlError {
     /// another copy.
     pub fn is_lost_lease(&self) -> bool {
         self.is_lost_lease
+    }
+
+    /// Creates the error of a statement whose relation has changed since it was planned.
+    pub fn outdated(reason: impl Into<String>) -> SqlError {
+        SqlError { is_outdated: true, ..SqlError::not_found(reason) }
+    }
+
+    /// Returns true if the statement has had no effect, and is likely to succeed with a new plan.
+    pub fn is_outdated(&self) -> bool {
+        self.is_outdated
     }
 
     /// Returns the category of the error.
