@@ -2,6 +2,7 @@
 
 import itertools
 import threading
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -94,16 +95,24 @@ class GroupCommit(case.Case):
 
     def test_no_write_fails_while_other_columns_change(self):
         self.start(1)
-        changes = ["ADD COLUMN a INT", "RENAME COLUMN a TO b", "DROP COLUMN b"]
+        changes = ["ADD COLUMN a INT", "RENAME COLUMN a TO b", "DROP COLUMN b"] * 5
+        are_done = threading.Event()
 
-        def add(session, client, turn):
-            if client == 0:
-                session.execute(f"ALTER TABLE t {changes[turn % 3]}")
-                return []
-            return [outcome(session, ADD, 1, 0) for _ in range(10)]
+        def add(session, client, _):
+            found = []
+            while client != 0 and not are_done.is_set():
+                found.append(outcome(session, ADD, 1, 0))
+            try:
+                for change in changes if client == 0 else []:
+                    time.sleep(0.1)
+                    session.execute(f"ALTER TABLE t {change}")
+            finally:
+                are_done.set()
+            return found
 
-        found = Counter(itertools.chain(*self.crowd(add, 15)))
-        self.assertEqual(found, Counter(range(1, 1 + 15 * 10 * (CLIENTS - 1))))
+        found = list(itertools.chain(*self.crowd(add, 1)))
+        self.assertEqual([it for it in found if isinstance(it, str)], [])
+        self.assertEqual(sorted(found), list(range(1, len(found) + 1)))
         self.check_view()
 
     def test_one_node(self):
