@@ -32,7 +32,7 @@ pub(crate) mod view;
 use std::time::Duration;
 
 use alluvium_core::meta::access::Privilege;
-use alluvium_sql::error::{ErrorKind, SqlError};
+use alluvium_sql::error::{ErrorKind, SqlError, SqlState};
 use alluvium_sql::parser::Statement;
 use alluvium_sql::parser::parameters::{Parameter, Placeholders};
 use alluvium_sql::parser::tag::CommandTag;
@@ -82,7 +82,7 @@ pub(crate) fn run_prepared<'a>(
     })
 }
 
-/// The most retries of a statement whose plan is outdated. One `ALTER` can cause several, because
+/// The most retries of an outdated plan while the catalog stays the same. After an `ALTER`,
 /// concurrent statements change the copy of a table between its old and its new plan.
 const OUTDATED_RETRIES_MAX: u32 = 12;
 
@@ -90,8 +90,8 @@ const OUTDATED_RETRIES_MAX: u32 = 12;
 const OUTDATED_PAUSE: Duration = Duration::from_millis(2);
 
 /// Runs a statement. If a name is unknown, outdated or denied, retries after the catalog has caught
-/// up, and again whenever a deletion or the copy of a table has overtaken it. This is safe because
-/// a statement has no effect until all of its names are resolved.
+/// up, and again whenever an `ALTER`, a deletion or the copy of a table has overtaken it. This is
+/// safe because a statement has no effect until all of its names are resolved.
 async fn run_with_catch_up(
     context: &Context,
     sql: &str,
@@ -108,9 +108,12 @@ async fn run_with_catch_up(
             answer => return answer,
         };
         let (after, _) = context.host.catalogs();
-        let is_replaced =
-            before.iter().any(|(name, old)| after.get(name).is_some_and(|new| new.id != old.id));
-        if is_replaced || deletions::changed(&before, &after).next().is_some() {
+        let follows_schema = error.is_outdated() || error.state() == SqlState::UndefinedColumn;
+        let is_overtaken = before.iter().any(|(name, old)| {
+            let Some(new) = after.get(name) else { return false };
+            new.id != old.id || follows_schema && new.definition.schema != old.definition.schema
+        });
+        if is_overtaken || deletions::changed(&before, &after).next().is_some() {
             continue;
         }
         if retry_count != 0 {
