@@ -28,6 +28,8 @@ class Neighbours(ShapeCase):
         self.node.sql("CREATE INDEX by_customer ON once (customer)")
         self.add(("bob", 3, 1, 23))
         self.check("SELECT item, customer FROM once", (1, ANN), (2, ANN), (3, "bob"))
+        # While the statement's node is down, a copy that lags would erase at its own position.
+        self.check("SELECT item, customer FROM sent", (1, ANN))
         self.assertIn('"once" has freed earlier rows', self.erase())
         with killed(self.nodes[0]):
             pass
