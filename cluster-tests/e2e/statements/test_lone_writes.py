@@ -1,6 +1,7 @@
 """The writes of a single client, which run on its statement's thread."""
 
 import itertools
+import json
 import re
 import threading
 from pathlib import Path
@@ -40,6 +41,11 @@ class LoneWrites(case.Case):
                 session.execute(text, [value], prepare=True)
             # Ticks and an occasional slow sync wake them too.
             self.assertLess(wakeups(node) - before, COUNT / 2, text)
+
+        # A loan does not change the thread that a partition reports as its own.
+        actors = json.loads(node.get("/debug/actors"))["actors"]
+        threads = {it["thread"][:5] for it in actors if it["kind"] == "partition"}
+        self.assertEqual(threads, {"actix"})
 
         node.kill()
         node.start()

@@ -51,7 +51,7 @@ pub struct Mailbox {
 }
 
 /// The receiving end of a mailbox whose actor has not started.
-pub struct Unstarted(AddressReceiver<Host>);
+pub struct Unstarted(Arc<Mailbox>, AddressReceiver<Host>);
 
 /// Serves the queue of a mailbox on its arbiter.
 #[derive(Debug)]
@@ -76,7 +76,8 @@ impl Mailbox {
         let (actor, ordered_count, lone_count) = Default::default();
         let addr = Addr::new(sender);
         let mailbox = Mailbox { addr, arbiter, writer, alone, actor, ordered_count, lone_count };
-        (Arc::new(mailbox), Unstarted(receiver))
+        let mailbox = Arc::new(mailbox);
+        (Arc::clone(&mailbox), Unstarted(mailbox, receiver))
     }
 
     /// Returns the address of the queue. Each clone adds a slot to that.
@@ -160,12 +161,14 @@ impl Mailbox {
 }
 
 impl Unstarted {
-    /// Starts the actor on the arbiter of its mailbox.
-    pub fn start(self, actor: PartitionActor) {
-        let mailbox = Arc::clone(&actor.mailbox);
-        *mailbox.actor.lock() = Some(actor);
-        let host = Host(Arc::clone(&mailbox));
-        mailbox.arbiter.spawn_fn(move || drop(Context::with_receiver(self.0).run(host)));
+    /// Creates and starts the actor on the arbiter of its mailbox, whose thread it then reports.
+    pub fn start(self, create: impl FnOnce() -> PartitionActor + Send + 'static) {
+        let Unstarted(mailbox, receiver) = self;
+        let arbiter = mailbox.arbiter.clone();
+        arbiter.spawn_fn(move || {
+            *mailbox.actor.lock() = Some(create());
+            drop(Context::with_receiver(receiver).run(Host(mailbox)));
+        });
     }
 }
 

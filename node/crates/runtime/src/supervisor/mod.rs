@@ -370,7 +370,7 @@ impl Supervisor {
         let notified = Arc::clone(&mailbox);
         let notice = Box::new(move |persisted| notified.notify_persisted(persisted));
         let shell = ReplicaShell::new(group, replica, thread.ways.clone(), notice);
-        let actor = PartitionActor::new(PartitionActorArgs {
+        let args = PartitionActorArgs {
             mailbox: Arc::clone(&mailbox),
             advanced: advanced.clone(),
             stream: stream.clone(),
@@ -389,10 +389,14 @@ impl Supervisor {
             metrics: self.metrics.clone(),
             stalls: self.stalls.clone(),
             released: self.own.clone().expect("the supervisor has started").recipient(),
+        };
+        let ticker = thread.ticker.clone();
+        unstarted.start(move || {
+            let actor = PartitionActor::new(args);
+            // Bounded by the number of partitions.
+            ticker.do_send(actor.follower());
+            actor
         });
-        // Bounded by the number of partitions.
-        thread.ticker.do_send(actor.follower());
-        unstarted.start(actor);
         forwarder.meet(LocalReplica::new(&mailbox));
         let addr = mailbox.addr();
         self.inbox.open(group, addr.clone().recipient(), addr.clone().recipient());
