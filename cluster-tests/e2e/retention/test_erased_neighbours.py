@@ -28,8 +28,6 @@ class Neighbours(ShapeCase):
         self.node.sql("CREATE INDEX by_customer ON once (customer)")
         self.add(("bob", 3, 1, 23))
         self.check("SELECT item, customer FROM once", (1, ANN), (2, ANN), (3, "bob"))
-        # While the statement's node is down, a copy that lags would erase at its own position.
-        self.check("SELECT item, customer FROM sent", (1, ANN))
         self.assertIn('"once" has freed earlier rows', self.erase())
         with killed(self.nodes[0]):
             pass
@@ -43,6 +41,19 @@ class Neighbours(ShapeCase):
             self.check(f"SELECT item, customer FROM {view}", (2, "fay"), (3, "bob"), (4, ANN))
             audits = [once_available(partial(it.sql, f"AUDIT VIEW {view}")) for it in self.nodes]
             self.assertEqual(len({audit[0][4] for audit in audits}), 1, audits)
+
+    def test_the_other_copies_know_what_was_final_when_the_statement_returned(self) -> None:
+        self.start(node_count=3, sent=f"{HORIZON} AS {ONCE} EMIT FINAL")
+        first, *others = self.nodes
+        self.erase()
+
+        # The others lose what they have not flushed, and cannot import the first one's state.
+        with killed(first):
+            with killed(*others):
+                pass
+            for node in others:
+                self.assertEqual(once_available(partial(node.sql, "TABLE sent")), [])
+        self.check("TABLE sent")
 
     def test_totals_and_hashes_after_deduplication(self) -> None:
         self.start(

@@ -14,7 +14,7 @@ use alluvium_core::view::View;
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_views::dataflow::Progress;
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::request::{Frontiers, ShardId, ShardRequest};
@@ -27,6 +27,9 @@ use crate::silence::unless_silent;
 /// The attempts to find a shard, which with their pauses outlast the detection of a failed node.
 const ATTEMPTS_MAX: u32 = 100;
 const PAUSE: Duration = Duration::from_millis(200);
+
+/// The longest wait for the copies that [`Shards::flush_others`] asks.
+const FLUSH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The part of a response during which a silent node is given up.
 const FIRST_BYTES: usize = 16 << 10;
@@ -216,6 +219,25 @@ impl Shards {
     pub async fn flush(&self, floor: &Frontiers) -> Result<(), SqlError> {
         let request = |id| ShardRequest::Flush(id, floor.clone());
         try_join_all(self.numbers().map(|shard| self.ask_any(shard, request))).await.map(drop)
+    }
+
+    /// Lets the other copies of a view with a history do the same if they answer in time, so that
+    /// the loss of one node does not undo [`Shards::flush`].
+    pub async fn flush_others(&self, floor: &Frontiers) -> Result<(), SqlError> {
+        let holds = self.host.holds();
+        let history = holds.as_ref().and_then(|holds| holds.history(self.view.id));
+        let peers = self.host.live_peers();
+        let mut flushes = Vec::new();
+        for copy in history.iter().flat_map(|history| &history.holders) {
+            if peers.contains(&copy.node) {
+                let request = ShardRequest::Flush(self.id(copy.shard)?, floor.clone());
+                let node = Some(copy.node);
+                flushes.push(self.unless_silent(node, self.ask(node, request)));
+            }
+        }
+        // A copy that stays behind imports the state of one of these.
+        let _ = tokio::time::timeout(FLUSH_WAIT_MAX, join_all(flushes)).await;
+        Ok(())
     }
 
     /// Returns the encoded result of the audit of each shard.

@@ -320,19 +320,22 @@ fn columns_read(condition: Option<&Condition>, source: &SchemaRef) -> Vec<usize>
     (0..source.fields().len()).filter(is_read).collect()
 }
 
-/// Advances a copy of each shard of a view over all acknowledged events, and flushes it. After a
-/// crash, a copy would otherwise begin before events that are hidden by then.
+/// Advances the copies of each shard of a view over all acknowledged events, and flushes them.
+/// After a crash, a copy would otherwise begin before events that are hidden by then.
 async fn catch_up(
     context: &Context,
     view: &View,
     plan: &Arc<DataflowPlan>,
 ) -> Result<(), SqlError> {
+    let floor = frontiers(plan, &context.pin_sources(plan, &Freshness::Linearizable).await?);
+    let shards = context.shards(&Arc::new(view.clone()), plan);
     if context.holds_whole(view) {
         context.maintainer().catch_up(view, 0).await?;
-        return context.maintainer().flush(view.id, 0).await;
+        context.maintainer().flush(view.id, 0).await?;
+    } else {
+        shards.flush(&floor).await?;
     }
-    let pins = context.pin_sources(plan, &Freshness::Linearizable).await?;
-    context.shards(&Arc::new(view.clone()), plan).flush(&frontiers(plan, &pins)).await
+    shards.flush_others(&floor).await
 }
 
 impl Effect {
