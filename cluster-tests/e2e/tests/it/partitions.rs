@@ -22,6 +22,11 @@ async fn a_large_load_is_encoded_once() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_long_copy_or_flight_call_becomes_a_large_load() -> Result<()> {
+    run(&["unittest", "partitions.test_bulk_appends"]).await
+}
+
+#[tokio::test]
 async fn a_query_for_few_events_reads_little() -> Result<()> {
     run(&["unittest", "partitions.test_selective_scans"]).await
 }

@@ -5,6 +5,7 @@
 //! call is deduplicated batch by batch.
 
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 
 use alluvium_core::ids::Sequence;
 use alluvium_core::meta::{PUBLIC, table_name};
@@ -13,7 +14,7 @@ use alluvium_formats::rows;
 use alluvium_query::Parameter;
 use alluvium_runtime::error::AppendError;
 use alluvium_runtime::ingest::ClientRows;
-use alluvium_service::append::sql_error;
+use alluvium_service::append::{BulkAppend, sql_error};
 use alluvium_service::client::ClientContext;
 use arrow::record_batch::RecordBatch;
 use arrow_flight::FlightData;
@@ -109,30 +110,40 @@ impl FlightSql {
                           with mode \"append\"";
             return Err(Status::unimplemented(reason));
         }
-        let mut name = writable(&self.node, requester, name).await?;
+        let name = writable(&self.node, requester, name).await?;
         let served = self.node.appends.stream(&name).await;
         served.map_err(|error| status::append_status(&error))?;
-        let mut stamp = self.stamp(&name, &command.options).await?;
+        let stamp = self.stamp(&name, &command.options).await?;
+        let mut bulk = BulkAppend::new(Arc::clone(&self.node.appends), stamp);
+        let received = self.receive(requester, name, stream, &mut bulk, notices).await;
+        let finished = bulk.finish().await;
+        notices.add(bulk.take_notices());
+        finished.map_err(|error| failure(error, &bulk))?;
+        received.map(|()| i64::try_from(bulk.event_count()).unwrap_or(i64::MAX))
+    }
+
+    /// Reads the batches of a call, and starts to append them.
+    async fn receive(
+        &self,
+        requester: &ClientContext,
+        mut name: String,
+        stream: PeekableFlightDataStream,
+        bulk: &mut BulkAppend,
+        notices: &CallNotices,
+    ) -> Result<(), Status> {
         let mut batches = batches(stream);
-        let mut count = 0;
         while let Some(batch) = batches.next().await {
             let batch = batch.map_err(Status::from)?;
             // Checked for each batch, so that a revocation takes effect during the call.
             name = writable(&self.node, requester, name).await?;
             for first in (0..batch.num_rows()).step_by(APPEND_ROWS) {
                 let piece = batch.slice(first, APPEND_ROWS.min(batch.num_rows() - first));
-                let piece = ClientRows::Columns(piece);
-                let appended =
-                    self.node.appends.append_waiting(requester, &name, stamp, piece).await;
-                let ack = appended.map_err(|error| refused(error, stamp.as_ref(), count))?;
-                notices.add(ack.notices);
-                count += ack.event_count;
-                if let Some(stamp) = &mut stamp {
-                    stamp.sequence = Sequence(stamp.sequence.0 + 1);
-                }
+                let appended = bulk.append(requester, &name, ClientRows::Columns(piece).into());
+                appended.await.map_err(|error| failure(error, bulk))?;
+                notices.add(bulk.take_notices());
             }
         }
-        Ok(i64::try_from(count).unwrap_or(i64::MAX))
+        Ok(())
     }
 
     /// Returns the producer sequence of the first batch, or `None` if the call names no producer.
@@ -167,14 +178,28 @@ impl FlightSql {
     }
 }
 
+/// Returns the status of a call whose append has failed.
+fn failure(error: AppendError, bulk: &BulkAppend) -> Status {
+    if bulk.is_incomplete() && bulk.stamp().is_none() {
+        return status::sql_status(&bulk.sql_error(error).after_rows(bulk.event_count()));
+    }
+    refused(error, bulk.stamp(), bulk.event_count())
+}
+
 /// Returns the status of a call that failed after appending `row_count` rows. Without a producer a
 /// retry would duplicate those rows, so the outcome is reported as unknown, unless the rows are
 /// invalid and nobody retries them.
 fn refused(error: AppendError, stamp: Option<&ProducerSequence>, row_count: u64) -> Status {
-    if stamp.is_some() || row_count == 0 || matches!(error, AppendError::Invalid(_)) {
-        return status::append_status(&error);
+    match error {
+        _ if row_count == 0 => status::append_status(&error),
+        AppendError::Invalid(rows) => {
+            let refusal = status::append_status(&rows.with_row_offset(row_count).into());
+            let stored = format!("{row_count} earlier rows were already appended");
+            Status::new(refusal.code(), format!("{} ({stored})", refusal.message()))
+        }
+        _ if stamp.is_some() => status::append_status(&error),
+        _ => status::sql_status(&sql_error(error).after_rows(row_count)),
     }
-    status::sql_status(&sql_error(error).after_rows(row_count))
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use alluvium_proto::v1 as proto;
 use alluvium_proto::v1::ingest_server::Ingest;
 use alluvium_runtime::error::AppendError;
 use alluvium_runtime::ingest::AppendAck;
-use alluvium_service::append::{AppendRequest, Routing, Submitted};
+use alluvium_service::append::{AppendRequest, LoadGroup, Routing, Submitted};
 use alluvium_service::client::ClientContext;
 use alluvium_service::node::Node;
 use tokio::sync::{Semaphore, mpsc};
@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::{Instrument, Span};
 
 use super::convert::{self, AppendCall};
-use super::load_groups::{self, LoadGroup};
+use super::large_loads;
 use super::{batch_parts, is_only_here, requester, status, traceparent};
 
 /// The maximum unacknowledged batches per `AppendStream` call. A partition remembers this many
@@ -97,7 +97,7 @@ impl Ingest for IngestService {
     ) -> Result<Response<ResponseStream>, Status> {
         // The response channel is the window. While it is full, no further batch is read, and
         // HTTP/2 flow control applies backpressure to the client.
-        let is_load = load_groups::is_announced(&request);
+        let is_load = large_loads::is_announced(&request);
         let window = if is_load { alluvium_proto::LOAD_WINDOW_BATCHES } else { WINDOW_BATCHES };
         let (responses, taken) = mpsc::channel(window);
         let (started, pending) = mpsc::channel(window);
@@ -176,7 +176,7 @@ async fn read_batches(
         // A batch is read only once there is a slot for its response.
         let slot = tokio::time::timeout(UNREAD_TIMEOUT, responses.clone().reserve_owned()).await;
         let Ok(Ok(slot)) = slot else { return };
-        load_groups::await_room(&node, || in_flight.max_capacity() - in_flight.capacity()).await;
+        large_loads::await_room(&node, || in_flight.max_capacity() - in_flight.capacity()).await;
         let request = match requests.message().await {
             Ok(Some(request)) => request,
             Ok(None) => return,

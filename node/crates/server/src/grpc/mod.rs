@@ -8,7 +8,7 @@ mod backup;
 mod batch_parts;
 pub mod convert;
 pub mod ingest;
-mod load_groups;
+mod large_loads;
 pub mod query;
 pub mod status;
 mod stream_events;

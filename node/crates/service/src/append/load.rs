@@ -45,8 +45,7 @@ impl AppendService {
 }
 
 /// Returns the error of a `COPY` whose batch is refused. `preceding` rows came before that batch.
-#[must_use]
-pub fn copy_error(error: AppendError, preceding: u64) -> SqlError {
+pub(super) fn copy_error(error: AppendError, preceding: u64) -> SqlError {
     if let AppendError::UnknownStream { name } = &error {
         return SqlError::not_found(format!("\"{name}\" was dropped or renamed during the load"));
     }

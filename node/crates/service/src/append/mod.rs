@@ -7,18 +7,21 @@
 //! | method | when the node is overloaded | used by |
 //! |---|---|---|
 //! | [`append`](AppendService::append) | rejects with a time to retry | gRPC `Append`, OTLP |
-//! | [`append_waiting`](AppendService::append_waiting) | waits and retries | `COPY`, Flight, HTTP |
+//! | [`append_waiting`](AppendService::append_waiting) | waits and retries | HTTP, sources |
+//! | [`BulkAppend`] | the same, with many batches in flight | `COPY`, Flight |
 //! | [`submit`](AppendService::submit) | waits; the ack follows later | gRPC `AppendStream` |
 //! | [`submit_records`](AppendService::submit_records) | the same | Kafka's Produce |
 //!
 //! The caller checks first that the client may add rows, because each protocol reports that refusal
 //! in its own way. What depends on the rows is checked here (`guard`).
 
+mod bulk;
 mod copies;
 mod dead_letters;
 mod guard;
 mod intake;
 mod load;
+mod load_group;
 mod mirrored;
 mod patience;
 pub mod producers;
@@ -47,6 +50,7 @@ use alluvium_runtime::partition::Permit;
 use alluvium_runtime::shortage::Shortage;
 use arrow::record_batch::RecordBatch;
 
+use self::bulk::SpareProducers;
 use self::dead_letters::{Letters, Receipt};
 use self::guard::HandedOver;
 use self::intake::names_a_column;
@@ -54,8 +58,9 @@ use self::patience::Patience;
 use self::producers::OpenProducers;
 use crate::client::ClientContext;
 
+pub use self::bulk::BulkAppend;
 pub use self::intake::Input;
-pub use self::load::copy_error;
+pub use self::load_group::LoadGroup;
 pub use self::records::{RecordRows, bad_record};
 
 /// Supplies the SQL engine that computes and adds columns, and the privileges of clients.
@@ -85,6 +90,7 @@ pub struct AppendService {
     /// The refusals of statements for lack of disk space.
     disk_shortage: Shortage,
     producers: OpenProducers,
+    spare_producers: SpareProducers,
     /// The reference is weak because the engine's host holds this service.
     engines: OnceLock<Weak<dyn EngineSource>>,
     /// Held while this node adds columns for unknown fields.
@@ -146,6 +152,7 @@ impl AppendService {
             wait_max,
             disk_shortage: Shortage::default(),
             producers: OpenProducers::default(),
+            spare_producers: SpareProducers::default(),
             engines: OnceLock::new(),
             adding_columns: tokio::sync::Mutex::default(),
         }

@@ -6,28 +6,66 @@
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use alluvium_base::trace;
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::stream::Stream;
 use alluvium_query::{CopyBatch, CopyRows, ErrorKind, Load, SqlError, WriteProgress};
-use alluvium_service::append::{Input, copy_error};
-use alluvium_service::client::Protocol;
+use alluvium_runtime::error::AppendError;
+use alluvium_service::append::{BulkAppend, Input};
+use alluvium_service::client::{ClientContext, Protocol};
 use alluvium_service::statement::registry::StatementPermit;
 use alluvium_service::statement::{StatementError, interruption};
 use futures::future::BoxFuture;
+use tokio::sync::watch;
 use tracing::Instrument;
 
 use super::{Session, SessionError, fault};
 use crate::pgwire::message::{Fault, Frontend};
+
+/// The time for which a cancelled `COPY` waits for its batches in flight, in order to count them.
+const CANCEL_GRACE: Duration = Duration::from_secs(5);
+
+/// Lets a cancellation end the waits of a large load, which may last as long as a partition is
+/// down.
+struct Cancellation {
+    requests: watch::Receiver<()>,
+    is_requested: bool,
+}
+
+impl Cancellation {
+    /// Returns the outcome of a step, unless that outlasts a cancellation by [`CANCEL_GRACE`].
+    async fn allow<T>(
+        &mut self,
+        permit: &StatementPermit,
+        step: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut step = pin!(step);
+        if !self.is_requested {
+            tokio::select! {
+                biased;
+                outcome = &mut step => return Some(outcome),
+                () = permit.stopped() => {}
+                _ = self.requests.changed() => {}
+            }
+            self.is_requested = true;
+        }
+        tokio::time::timeout(CANCEL_GRACE, step).await.ok()
+    }
+}
 
 /// The state of a running `COPY`.
 struct RunningCopy {
     stream: Arc<Stream>,
     permit: StatementPermit,
     load: Option<Load>,
+    /// It takes the rows if there is no load.
+    bulk: BulkAppend,
+    cancellation: Cancellation,
     progress: Arc<WriteProgress>,
-    row_count: u64,
+    /// The number of rows that the load has taken.
+    loaded_count: u64,
     /// The warnings that have been sent, each of which is sent once.
     warnings: BTreeSet<String>,
 }
@@ -35,7 +73,41 @@ struct RunningCopy {
 impl RunningCopy {
     /// Returns the number of rows that remain if the statement fails now.
     fn appended_count(&self) -> u64 {
-        self.load.as_ref().map_or(self.row_count, Load::written)
+        self.load.as_ref().map_or(self.bulk.event_count(), Load::written)
+    }
+
+    /// Waits for the batches in flight.
+    async fn settle(&mut self, sql: &str) -> Result<(), Fault> {
+        let outcome = self.cancellation.allow(&self.permit, self.bulk.finish()).await;
+        self.checked(outcome).map_err(|error| fault(sql, &self.failure(error.into())))
+    }
+
+    /// Appends a batch outside a transaction, or starts to.
+    async fn append(&mut self, by: &ClientContext, input: Input) -> Result<(), StatementError> {
+        let is_large = self.bulk.is_pipelined();
+        let appended = self.bulk.append(by, &self.stream.definition.name, input);
+        let outcome = if is_large {
+            self.cancellation.allow(&self.permit, appended).await
+        } else {
+            Some(appended.await)
+        };
+        self.checked(outcome)?;
+        if self.cancellation.is_requested { Err(StatementError::Cancelled) } else { Ok(()) }
+    }
+
+    /// Converts the outcome of a step of `bulk`, which is `None` if a cancellation has cut it
+    /// short.
+    fn checked(&mut self, outcome: Option<Result<(), AppendError>>) -> Result<(), SqlError> {
+        match outcome {
+            Some(outcome) => outcome.map_err(|error| self.bulk.sql_error(error)),
+            None => Err(self.bulk.abandon(&StatementError::Cancelled)),
+        }
+    }
+
+    /// Returns the error that ends the statement, once it is known which rows remain.
+    async fn end(&mut self, sql: &str, error: StatementError) -> SessionError {
+        let earlier = self.settle(sql).await.err();
+        earlier.unwrap_or_else(|| fault(sql, &self.failure(error))).into()
     }
 
     /// Adds to an error which rows remain.
@@ -80,9 +152,23 @@ impl Session {
         let stream = copy.stream().clone();
         let rows = CopyRows::new(copy).in_style(self.settings.current.style.of_input());
         let load = engine.begin_load(&stream);
-        let mut copy =
-            RunningCopy { stream, permit, load, progress, row_count: 0, warnings: BTreeSet::new() };
-        self.receive_copy(sql, rows, &mut copy).await?;
+        let bulk = BulkAppend::new(Arc::clone(&self.node.appends), None);
+        let mut copy = RunningCopy {
+            stream,
+            permit,
+            load,
+            bulk,
+            cancellation: Cancellation { requests: self.cancelled.clone(), is_requested: false },
+            progress,
+            loaded_count: 0,
+            warnings: BTreeSet::new(),
+        };
+        let received = self.receive_copy(sql, rows, &mut copy).await;
+        let settled = copy.settle(sql).await;
+        let warnings = copy.bulk.take_notices();
+        self.warn_once(&mut copy, warnings);
+        received?;
+        settled?;
         if let Some(load) = &mut copy.load {
             load.end_input();
         }
@@ -93,7 +179,7 @@ impl Session {
                 self.load_step(Box::pin(load.finish()), &copy.permit, &copy.progress).await;
             self.warn_once(&mut copy, finished.map_err(|error| fault(sql, &error))?);
         }
-        Ok(copy.row_count)
+        Ok(copy.loaded_count + copy.bulk.event_count())
     }
 
     /// Reads and stores the client's rows up to `CopyDone`.
@@ -111,7 +197,8 @@ impl Session {
                 message = self.wire.next() => Some(message?),
             };
             let Some(message) = message else {
-                return Err(fault(sql, &copy.failure(StatementError::Cancelled)).into());
+                copy.cancellation.is_requested = true;
+                return Err(copy.end(sql, StatementError::Cancelled).await);
             };
             let Some(message) = message else {
                 return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
@@ -120,6 +207,7 @@ impl Session {
                 Frontend::CopyData(bytes) => (rows.push(&bytes), false),
                 Frontend::CopyDone => (rows.finish(), true),
                 Frontend::CopyFail(reason) => {
+                    copy.settle(sql).await?;
                     let suffix = appended_suffix(copy.appended_count());
                     let message = format!("COPY from stdin failed: {reason}{suffix}");
                     return Err(Fault::error("57014", message).into());
@@ -131,10 +219,15 @@ impl Session {
                     return Err(Fault::error("08P01", message).into());
                 }
             };
-            for batch in batches.map_err(|error| fault(sql, &copy.failure(error.into())))? {
+            let batches = match batches {
+                Ok(batches) => batches,
+                Err(error) => return Err(copy.end(sql, error.into()).await),
+            };
+            for batch in batches {
                 let span = trace::call("PostgreSQL COPY", || None);
-                let stored = Box::pin(self.store(copy, batch)).instrument(span).await;
-                stored.map_err(|error| fault(sql, &copy.failure(error)))?;
+                if let Err(error) = Box::pin(self.store(copy, batch)).instrument(span).await {
+                    return Err(copy.end(sql, error).await);
+                }
             }
             if is_over {
                 return Ok(());
@@ -154,15 +247,15 @@ impl Session {
         let requester = self.requester();
         node.allowed(&requester, Privilege::Insert, name).await.map_err(SqlError::from)?;
         let input = Input { bad: batch.bad, source: "COPY".into(), ..Input::from(batch.rows) };
-        let (row_count, warnings) = if let Some(load) = &mut copy.load {
+        let warnings = if let Some(load) = &mut copy.load {
             let added = Box::pin(node.appends.add_to_load(&requester, name, input, load));
-            self.load_step(added, &copy.permit, &copy.progress).await?
+            let (count, warnings) = self.load_step(added, &copy.permit, &copy.progress).await?;
+            copy.loaded_count += count;
+            warnings
         } else {
-            let appended = node.appends.append_waiting(&requester, name, None, input).await;
-            let ack = appended.map_err(|error| copy_error(error, copy.row_count))?;
-            (ack.event_count, ack.notices)
+            copy.append(&requester, input).await?;
+            copy.bulk.take_notices()
         };
-        copy.row_count += row_count;
         self.warn_once(copy, warnings);
         self.write_due_pieces(copy).await
     }
