@@ -72,6 +72,11 @@ async fn a_key_leaves_the_rows_that_have_read_it() -> Result<()> {
 }
 
 #[tokio::test]
+async fn the_packed_rows_of_a_join_outlive_their_events() -> Result<()> {
+    run(&["unittest", "retention.test_packed_joins"]).await
+}
+
+#[tokio::test]
 async fn a_key_is_found_in_texts_models_and_unions() -> Result<()> {
     run(&["unittest", "retention.test_hidden_keys"]).await
 }

@@ -383,7 +383,7 @@ impl Stepper<'_> {
             is_smallest: size.is_smallest,
             reports_drops: self.logs_drops(),
             // From this version on, no release that knows state by its text can open it.
-            writes_subtotals: GRAPH_FINGERPRINTS <= self.host.cluster_version(),
+            writes_new_forms: GRAPH_FINGERPRINTS <= self.host.cluster_version(),
             stop: Arc::clone(&state.stop),
             mutant: self.dataflows.mutant,
             sweep_mutant: self.dataflows.sweep_mutant,

@@ -6,7 +6,7 @@
 //! dataflows at exactly the frontier at which it reads everything else.
 //!
 //! The crate plans nothing and opens no file. Plans and events come from a [`host::DataflowHost`],
-//! and state goes to a [`copies::StateStore`].
+//! and state goes to a [`copies::StateStore`], which may be a [`packed_store`].
 //!
 //! # Reading order
 //!
@@ -74,6 +74,7 @@ mod load_ends;
 mod loads;
 pub mod maintainer;
 mod offers;
+pub mod packed_store;
 pub mod permits;
 pub mod pins;
 pub mod plan;

@@ -94,7 +94,7 @@ fn remove(world: &World, entries_max: usize, slice_bytes: usize, steps_max: u64)
         slice_bytes,
         is_smallest: false,
         reports_drops: false,
-        writes_subtotals: true,
+        writes_new_forms: true,
         stop: Arc::default(),
         mutant: None,
         sweep_mutant: None,

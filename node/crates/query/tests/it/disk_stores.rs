@@ -9,7 +9,7 @@ use std::sync::Arc;
 use alluvium_core::ids::ViewId;
 use alluvium_dataflow::copies::{Dataflows, StateStore, StateStores};
 use alluvium_query::testing::{MemStore, MemStores};
-use alluvium_service::view::dataflow_store::DataflowStores;
+use alluvium_service::view::dataflow_store::{DataflowStores, place_of};
 use alluvium_store::{Store, StoreOptions};
 use alluvium_views::dataflow::{Scan, StorageError, Stored, Visit, Writes};
 use parking_lot::Mutex;
@@ -34,6 +34,16 @@ impl Disk {
         let options = StoreOptions::new(Arc::new(ManualClock::default()));
         let store = Arc::new(Store::open(dir.path(), options).unwrap());
         Disk { store, writing: Arc::default(), _dir: dir }
+    }
+
+    /// Returns the number of entries that the database has for a view.
+    pub fn entry_count(&self, view: ViewId) -> usize {
+        let mut count = 0;
+        let scanned = self.store.views().scan(place_of(view, 0, false), &[], None, &mut |_, _| {
+            count += 1;
+            ControlFlow::Continue(())
+        });
+        scanned.map(|()| count).unwrap()
     }
 
     /// Returns the dataflows of a node that has just started on this database.

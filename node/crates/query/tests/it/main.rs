@@ -15,6 +15,7 @@ mod dataflow_cache;
 mod dataflow_calendar;
 mod dataflow_erasure;
 mod dataflow_freeing;
+mod dataflow_packs;
 mod dataflow_properties;
 mod dataflow_running;
 mod dataflow_slices;

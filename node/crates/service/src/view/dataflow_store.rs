@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use alluvium_core::ids::{PartitionNumber, ViewId};
 use alluvium_dataflow::copies::{StateStore, StateStores};
+use alluvium_dataflow::packed_store::PackedStore;
 use alluvium_store::{Store, StoreError, ViewCheckpoint, ViewChunk, ViewPartitionId, ViewStates};
 use alluvium_views::dataflow::{Progress, Scan, StorageError, Stored, Visit, Writes};
 use bytes::Bytes;
@@ -47,7 +48,8 @@ pub fn stored_progress(store: &Store, place: ViewPartitionId) -> Option<Progress
 /// Opens the copy that is stored at `place`.
 #[must_use]
 pub fn state_at(store: &Store, place: ViewPartitionId) -> Arc<dyn StateStore> {
-    Arc::new(DataflowStore { states: store.views(), place, is_damaged: Arc::default() })
+    let store = DataflowStore { states: store.views(), place, is_damaged: Arc::default() };
+    Arc::new(PackedStore::new(Arc::new(store)))
 }
 
 impl StateStores for DataflowStores {
@@ -112,7 +114,7 @@ impl StateStore for DataflowStore {
     }
 
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
-        let Writes { puts, deletes, added } = writes;
+        let Writes { puts, deletes, added, .. } = writes;
         let checkpoint = ViewCheckpoint { row: progress, puts, deletes, ..Default::default() };
         self.states.pace_large_entries(&checkpoint);
         let is_full = self.states.write_buffered(self.place, checkpoint, added);

@@ -33,8 +33,8 @@ pub struct Limits {
     /// True if subscribers get the rows that the retention of the result drops.
     pub reports_drops: bool,
     /// False while an older release may take over the state. It would not keep the subtotals of
-    /// running totals up to date.
-    pub writes_subtotals: bool,
+    /// running totals up to date, and cannot read packs.
+    pub writes_new_forms: bool,
     /// Ends the step early once it is set.
     pub stop: Arc<AtomicBool>,
     /// Only tests set it, to show that they detect a faulty operator.
@@ -51,7 +51,7 @@ impl Limits {
             slice_bytes: usize::MAX,
             is_smallest: true,
             reports_drops: false,
-            writes_subtotals: false,
+            writes_new_forms: false,
             stop: Arc::default(),
             mutant: None,
             sweep_mutant: None,
@@ -180,9 +180,9 @@ impl<'a> Context<'a> {
         self.limits.slice_bytes
     }
 
-    /// See [`Limits::writes_subtotals`].
-    pub fn writes_subtotals(&self) -> bool {
-        self.limits.writes_subtotals
+    /// See [`Limits::writes_new_forms`].
+    pub fn writes_new_forms(&self) -> bool {
+        self.limits.writes_new_forms
     }
 
     /// Counts a row that could not be computed. Its retraction fails alike, and undoes the count.

@@ -9,7 +9,7 @@ use super::expiry::Expiry;
 use super::fold::Fold;
 use super::group::Group;
 use super::index::Index;
-use super::join::Join;
+use super::join::{Join, UnpairedRows};
 use super::output::Output;
 use super::stages::Stages;
 use super::step::spaces_of;
@@ -137,5 +137,18 @@ impl Graph {
     #[must_use]
     pub fn reads_time(&self) -> bool {
         self.nodes.iter().any(|node| node.operator.reads_time())
+    }
+
+    /// Returns true for the space of a join's input whose rows have no degree, and which only an
+    /// erasure removes.
+    pub(super) fn only_gains_rows(&self, node: &Node, part: usize) -> bool {
+        let Operator::Join(join) = &node.operator else { return false };
+        let mut grows = Vec::with_capacity(self.nodes.len());
+        for Node { operator, inputs, .. } in &self.nodes {
+            grows.push(operator.keeps_append_only() && inputs.iter().all(|input| grows[*input]));
+        }
+        grows[node.inputs[part]]
+            && join.inputs[part].unpaired == UnpairedRows::Never
+            && !self.has_horizon()
     }
 }

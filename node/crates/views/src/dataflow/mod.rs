@@ -22,7 +22,7 @@
 //!
 //! 1. `graph` defines the operators, and `step` runs them.
 //! 2. `changes`, `codec` and `state` are what all operators share. `deferred` holds the work that
-//!    does not fit into one step.
+//!    does not fit into one step, and `packs` store many entries as one.
 //! 3. `upsert`, `map`, `unnest`, `join` (with `candidates` and `band`), `group` (with `calls`),
 //!    `window` (with `pass`, `reach`, `neighbourhood`, `running` and `spill`) and `timer` are
 //!    the operators. `temporal` (with `versions`) joins events with the earlier rows of a table.
@@ -108,6 +108,7 @@ mod neighbourhood;
 mod outlet;
 mod output;
 mod ownership;
+mod packs;
 mod pass;
 mod progress;
 mod purge;
@@ -163,6 +164,7 @@ pub use self::merged::{EntryPage, Merged, scan_together};
 pub use self::neighbourhood::Frames;
 pub use self::outlet::{Outlet, OutletRule, RowTime};
 pub use self::output::{KeyRange, Output, quarantine};
+pub use self::packs::{Pack, Packs};
 pub use self::progress::{Progress, Usage};
 pub use self::reach::{Extent, Reach};
 pub use self::replaced::{Replaced, delete_entries, trim_replaced};

@@ -136,7 +136,7 @@ impl RunningTotals {
         for (key, bytes) in effects.outdated {
             spaces[1].set(key, Some(bytes), None);
         }
-        if context.writes_subtotals() {
+        if context.writes_new_forms() {
             for subtotal in effects.subtotals {
                 self.store(subtotal, &mut spaces[1])?;
             }

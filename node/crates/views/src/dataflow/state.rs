@@ -84,6 +84,9 @@ pub struct Writes {
     /// The indexes of some `puts` whose keys are not stored. If such an entry is soon removed, a
     /// store can forget both changes.
     pub added: Vec<usize>,
+    /// Some of those, which are unlikely ever to be removed, so that a store may
+    /// [pack](super::Packs) them. Within a space their keys ascend.
+    pub packable: Vec<usize>,
 }
 
 /// The value of an entry that stands for the copies of a row.

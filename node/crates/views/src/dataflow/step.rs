@@ -18,6 +18,7 @@ use super::index_work::{IndexWork, before_cursor};
 use super::links::{Links, Seed};
 use super::map;
 use super::output::{OUTPUT_NODE, QUARANTINE_PART, ROWS_PART};
+use super::packs::OFFERED_ENTRIES_MIN;
 use super::progress::{Progress, Usage};
 use super::replaced::Replaced;
 use super::state::{Copies, Space, StorageError, Stored, Writes};
@@ -331,9 +332,7 @@ pub(super) fn step_with(
         limits.mutant.inspect(|mutant| mutant(&node.operator, &mut output));
 
         // Collect the operator's writes, which count towards the memory of the step.
-        for space in spaces {
-            context.spend(space.finish(&mut writes, usage))?;
-        }
+        context.spend(collect_writes(graph, node, spaces, limits, &mut writes, usage))?;
         set_deferred(&mut progress.deferred, id, deferred.remains()?);
         context.spend(deferred.finish(&mut writes, usage))?;
         outputs.push(
@@ -468,6 +467,28 @@ fn count_reasons(
         reasons.replace(reason, Copies::of(0));
     }
     Ok(reasons)
+}
+
+/// Moves the writes of an operator's spaces to `writes`, and returns their memory. Offers many new
+/// entries for packing, if they are likely to stay.
+fn collect_writes(
+    graph: &Graph,
+    node: &Node,
+    spaces: Vec<Space<'_>>,
+    limits: &Limits,
+    writes: &mut Writes,
+    usage: &mut Usage,
+) -> usize {
+    let mut memory = 0;
+    for (part, space) in spaces.into_iter().enumerate() {
+        let first = writes.added.len();
+        memory += space.finish(writes, usage);
+        let is_large = OFFERED_ENTRIES_MIN <= writes.added.len() - first;
+        if is_large && limits.writes_new_forms && graph.only_gains_rows(node, part) {
+            writes.packable.extend(&writes.added[first..]);
+        }
+    }
+    memory
 }
 
 /// Returns the number of maps in which a node keeps its state.

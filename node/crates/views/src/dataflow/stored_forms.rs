@@ -57,7 +57,7 @@ fn limits() -> Limits {
         bytes_max: usize::MAX,
         slice_bytes: 1,
         is_smallest: false,
-        writes_subtotals: true,
+        writes_new_forms: true,
         stop: Arc::default(),
         mutant: None,
         sweep_mutant: None,

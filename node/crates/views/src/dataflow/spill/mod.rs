@@ -310,7 +310,7 @@ impl Slice<'_, '_, '_> {
             self.work.append(version, &mut self.bookmark.blocks[version], block);
         }
         if let (Functions::Running(totals), Some(subtotal)) = (&self.window.functions, row.subtotal)
-            && self.context.writes_subtotals()
+            && self.context.writes_new_forms()
         {
             totals.store(subtotal, &mut self.spaces[1])?;
         }

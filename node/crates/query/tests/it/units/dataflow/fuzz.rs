@@ -5,7 +5,9 @@ use alluvium_dataflow::feed::Update;
 use alluvium_dataflow::request::{ShardId, ShardRequest, decode_update, encode_update};
 use alluvium_dataflow::round_request::{Delivery, Report};
 use alluvium_dataflow::snapshot_request::{Grant, Page};
-use alluvium_views::dataflow::{Block, Bookmark, Journal, JournalEntry, KeyRange, Links, Progress};
+use alluvium_views::dataflow::{
+    Block, Bookmark, Journal, JournalEntry, KeyRange, Links, Pack, Progress,
+};
 use cluster_fuzz::Target;
 
 use crate::stored_plans::{reencoder, with_all_kinds, with_parts};
@@ -29,6 +31,7 @@ fn shard_request() {
     let entry = [&[9; 16][..], &[1, 0, 0, 0], &[255; 8], &[2, 0, 0, 0, 1, 5]].concat();
     assert_eq!(JournalEntry::decode(&entry).unwrap().rows, [(-1, &[1, 5][..])]);
     seeds.push(entry);
+    seeds.push(vec![1, 2, 0, 1, 0, 7, 7, 9]);
     let updates = [Update::Reached(Default::default()), Update::Interrupted("gone".into())];
     seeds.extend(updates.map(|update| encode_update(&update).to_vec()));
     let schema = arrow::datatypes::Schema::empty().into();
@@ -57,6 +60,11 @@ fn shard_request() {
         if let Ok(entry) = JournalEntry::decode(input) {
             let rows: usize = entry.rows.iter().map(|(_, row)| 12 + row.len()).sum();
             assert_eq!(20 + rows, input.len());
+        }
+        if let Ok(pack) = Pack::decode(input) {
+            let entries: usize =
+                pack.entries().map(|(key, value)| 4 + key.len() + value.len()).sum();
+            assert_eq!(1 + entries, input.len());
         }
         if let Ok(bookmark) = Bookmark::decode(input) {
             assert_eq!(bookmark.encode(), input);

@@ -13,7 +13,7 @@ fn writes(puts: &[(u8, u8)], deletes: &[u8]) -> Writes {
     Writes {
         puts: puts.iter().map(|(key, value)| (vec![*key], vec![*value])).collect(),
         deletes: deletes.iter().map(|key| vec![*key]).collect(),
-        added: Vec::new(),
+        ..Writes::default()
     }
 }
 
