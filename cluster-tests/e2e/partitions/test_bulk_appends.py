@@ -2,6 +2,7 @@
 
 import io
 import threading
+import time
 from contextlib import ExitStack
 
 import duckdb
@@ -34,6 +35,13 @@ def batches(midway=lambda: None):
         if first == LATE and (extra := midway()) is not None:
             yield extra
         yield from EVENTS.slice(first, BATCH_ROWS).combine_chunks().to_batches()
+
+
+def slowly(rows):
+    """Leaves a gap after each batch that is longer than a partition's shortest wait."""
+    for batch in rows:
+        yield batch
+        time.sleep(0.08)
 
 
 def copy(node, rows, session=None):
@@ -81,11 +89,14 @@ class BulkAppends(Case):
         self.assertEqual(once_available(lambda: self.sql(TOTALS)), [(count, count, count - 1)])
         self.assertEqual(self.sql(DISORDERED), [(0,)])
 
-    def test_both_are_encoded_once_and_share_a_producer(self):
-        node = self.create(3)
+    def test_both_are_encoded_once_at_a_slow_pace_and_share_a_producer(self):
+        # With one partition, two batches within a second are enough to be encoded.
+        self.start(3, "--segment-age=1s")
+        self.sql(STREAM.format("").replace("partitions = 3", "partitions = 1"))
+        node = self.nodes[0]
         for load in (copy, put):
             before = [metric(each, "events_sealed_by_copy") for each in self.nodes]
-            self.assertEqual(load(node, batches()), ROWS)
+            self.assertEqual(load(node, slowly(batches())), ROWS)
             for each, count in zip(self.nodes, before, strict=True):
                 until(lambda it=each, n=count: metric(it, "events_sealed_by_copy") > n + ROWS / 4)
         self.assertEqual(self.sql(TOTALS), [(2 * ROWS, ROWS, ROWS - 1)])

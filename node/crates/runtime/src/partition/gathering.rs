@@ -6,7 +6,6 @@
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;
-use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::ProducerId;
@@ -15,10 +14,8 @@ use alluvium_formats::layout::version_of;
 use alluvium_store::EncodedRows;
 use tokio::sync::Semaphore;
 
+use super::load_pace::{LoadPace, QUIET_MIN};
 use super::{Append, PartitionActor};
-
-/// The time after which a run ends if no part follows, as at the end of a load.
-const QUIET: Duration = Duration::from_millis(50);
 
 /// The size from which a run is cut in two halves. A half is about the size of a sealed tail.
 const RUN_BYTES_MAX: usize = 24 << 20;
@@ -42,7 +39,9 @@ pub(super) struct Gathering {
     runs: VecDeque<Run>,
     /// The parts after them.
     open: Vec<Append>,
+    /// The time since the last part, if that has announced a successor.
     last_arrival: Option<Stopwatch>,
+    pace: LoadPace,
     is_timed: bool,
     next_id: u64,
 }
@@ -63,6 +62,13 @@ fn producer_of(part: &Append) -> Option<ProducerId> {
 
 fn schema_version(part: &Append) -> Option<u32> {
     part.rows.as_ref().map(|rows| version_of(rows.schema_ref()))
+}
+
+/// Returns true if these parts are large enough to be encoded together.
+fn are_worth_encoding(parts: &[Append]) -> bool {
+    let events = parts.iter().filter_map(|part| part.rows.as_ref()).map(|rows| rows.num_rows());
+    ENCODED_EVENTS_MIN <= events.sum::<usize>()
+        || ENCODED_BYTES_MIN <= parts.iter().map(|part| part.bytes).sum::<usize>()
 }
 
 impl Run {
@@ -135,7 +141,10 @@ impl PartitionActor {
         self.end_run(self.appends.gathering.due_before(&part));
         let (gathering, is_followed) = (&mut self.appends.gathering, part.is_followed);
         gathering.open.push(part);
-        gathering.last_arrival = Some(Stopwatch::start());
+        if let Some(previous) = gathering.last_arrival {
+            gathering.pace.record(previous.elapsed());
+        }
+        gathering.last_arrival = is_followed.then(Stopwatch::start);
         if !is_followed {
             self.end_run(self.appends.gathering.open.len());
         } else if !gathering.is_timed {
@@ -143,12 +152,18 @@ impl PartitionActor {
         }
     }
 
+    /// Ends the open run if no part has come for a while, and otherwise looks again later.
     fn end_run_when_quiet(&mut self) {
         let gathering = &mut self.appends.gathering;
-        let quiet = gathering.last_arrival.map_or(QUIET, |since| since.elapsed());
-        gathering.is_timed = quiet < QUIET && !gathering.open.is_empty();
+        let limit = match are_worth_encoding(&gathering.open) {
+            true => QUIET_MIN,
+            false => gathering.pace.quiet_time(),
+        };
+        let left = limit.saturating_sub(gathering.last_arrival.map_or(limit, |it| it.elapsed()));
+        gathering.is_timed = !left.is_zero() && !gathering.open.is_empty();
         if gathering.is_timed {
-            let wait = async move { tokio::time::sleep(QUIET - quiet).await };
+            // The next part may shorten the limit.
+            let wait = async move { tokio::time::sleep(left.min(QUIET_MIN)).await };
             self.mailbox.spawn(wait, |actor, ()| actor.end_run_when_quiet());
         } else {
             self.end_run(self.appends.gathering.open.len());
@@ -164,10 +179,8 @@ impl PartitionActor {
         let (gathering, layout) = (&mut self.appends.gathering, self.log.layout());
         let parts = Vec::from_iter(gathering.open.drain(..count));
         let batches = Vec::from_iter(parts.iter().filter_map(|part| part.rows.clone()));
-        let event_count: usize = batches.iter().map(|rows| rows.num_rows()).sum();
-        let bytes: usize = parts.iter().map(|part| part.bytes).sum();
         // Only the present layout is known to have the Bloom filters that its version needs.
-        let is_encoding = (ENCODED_EVENTS_MIN <= event_count || ENCODED_BYTES_MIN <= bytes)
+        let is_encoding = are_worth_encoding(&parts)
             && parts.iter().find_map(schema_version) == Some(layout.version());
         let id = gathering.next_id;
         gathering.next_id += 1;

@@ -14,6 +14,7 @@ mod handle;
 mod handover;
 mod holds;
 mod load;
+mod load_pace;
 mod local;
 mod mailbox;
 mod owner_request;

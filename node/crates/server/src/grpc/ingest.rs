@@ -176,7 +176,8 @@ async fn read_batches(
         // A batch is read only once there is a slot for its response.
         let slot = tokio::time::timeout(UNREAD_TIMEOUT, responses.clone().reserve_owned()).await;
         let Ok(Ok(slot)) = slot else { return };
-        large_loads::await_room(&node, || in_flight.max_capacity() - in_flight.capacity()).await;
+        let waiting = || in_flight.max_capacity() - in_flight.capacity();
+        large_loads::await_room(&node, waiting).await;
         let request = match requests.message().await {
             Ok(Some(request)) => request,
             Ok(None) => return,
@@ -190,7 +191,7 @@ async fn read_batches(
         let span =
             trace::call("alluvium.v1.Ingest/AppendStream", || context.traceparent.as_deref());
         let submitted =
-            submit(&node, &mut context, request, &mut requests).instrument(span.clone());
+            submit(&node, &mut context, request, &mut requests, waiting).instrument(span.clone());
         let batch = tokio::select! {
             biased;
             batch = submitted => batch,
@@ -210,6 +211,7 @@ async fn submit(
     context: &mut CallContext,
     request: proto::AppendRequest,
     requests: &mut Streaming<proto::AppendRequest>,
+    in_flight: impl Fn() -> usize,
 ) -> Result<(String, Submitted), Status> {
     let (call, _place) = if context.has_parts && request.rows.is_none() {
         // Only a caller that may append can take a place.
@@ -224,7 +226,9 @@ async fn submit(
     let routing = context.routing;
     // The client waits for the ack of its first batch.
     let is_later = stamp.is_some_and(|stamp| stamp.sequence.0 != 0);
-    let is_followed = is_later && context.load.as_mut().is_some_and(|group| group.add(byte_count));
+    let group = context.load.as_mut().filter(|_| is_later);
+    let is_followed =
+        group.is_some_and(|group| large_loads::is_followed(node, group, byte_count, in_flight()));
     let request = AppendRequest { by: &context.requester, stream: &stream, stamp, rows, routing };
     match node.appends.submit(request, byte_count, is_followed).await {
         Ok(submitted) => Ok((stream, submitted)),

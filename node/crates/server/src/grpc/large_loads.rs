@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use alluvium_proto::LOAD_HEADER;
+use alluvium_service::append::LoadGroup;
 use alluvium_service::node::Node;
 use tonic::Request;
-
-use super::ingest::WINDOW_BATCHES;
 
 /// The time between two looks at the append budget while a load waits for it.
 const BUDGET_POLL: Duration = Duration::from_millis(2);
@@ -16,10 +15,24 @@ pub(super) fn is_announced<T>(request: &Request<T>) -> bool {
     request.metadata().get(LOAD_HEADER).is_some_and(|value| value == "true")
 }
 
-/// Waits until a load may have another batch in flight. Beyond the window of any call, loads use
-/// only half of the append budget, so that they do not make the node refuse other appends.
+/// Waits until a load may have another batch in flight.
 pub(super) async fn await_room(node: &Node, in_flight: impl Fn() -> usize) {
-    while WINDOW_BATCHES < in_flight() && !node.appends.has_spare_budget() {
+    while !node.appends.has_room_for_load(in_flight()) {
         tokio::time::sleep(BUDGET_POLL).await;
     }
+}
+
+/// Adds a batch to its group. Returns true unless the group ends with it, as it must if the next
+/// batch has to wait for acks.
+pub(super) fn is_followed(
+    node: &Node,
+    group: &mut LoadGroup,
+    byte_count: usize,
+    in_flight: usize,
+) -> bool {
+    let has_room = group.add(byte_count) && node.appends.has_room_for_load(in_flight + 1);
+    if !has_room {
+        group.end();
+    }
+    has_room
 }

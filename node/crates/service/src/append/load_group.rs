@@ -33,7 +33,7 @@ impl LoadGroup {
     }
 
     /// Lets the next batch begin a group.
-    pub(super) fn end(&mut self) {
+    pub fn end(&mut self) {
         (self.batches, self.bytes) = (0, 0);
     }
 }

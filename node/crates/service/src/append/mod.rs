@@ -35,7 +35,7 @@ use alluvium_base::clock::Stopwatch;
 use alluvium_base::metrics::Metrics;
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::meta::access::caller::Caller;
-use alluvium_core::partition::ProducerSequence;
+use alluvium_core::partition::{ProducerSequence, RECENT_BATCHES_MAX};
 use alluvium_core::stream::Stream;
 use alluvium_formats::rows::{self, BadRow, Sifted};
 use alluvium_query::rights::Rights;
@@ -434,9 +434,11 @@ impl AppendService {
         self.ingest.check_quota(caller)
     }
 
-    /// Returns true if appends in flight hold at most half of what they may.
-    pub fn has_spare_budget(&self) -> bool {
-        self.ingest.has_spare_budget()
+    /// Returns true if a large load with this many batches in flight may send another. Beyond the
+    /// window of any call, loads use only half of the append budget, so that they do not make the
+    /// node refuse other appends.
+    pub fn has_room_for_load(&self, batches_in_flight: usize) -> bool {
+        batches_in_flight < RECENT_BATCHES_MAX || self.ingest.has_spare_budget()
     }
 
     /// Returns the number of bytes that appends in flight may hold in total.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use alluvium_base::clock::Stopwatch;
 use alluvium_core::ids::StreamId;
-use alluvium_core::partition::{ProducerSequence, RECENT_BATCHES_MAX};
+use alluvium_core::partition::ProducerSequence;
 use alluvium_proto::LOAD_WINDOW_BATCHES;
 use alluvium_runtime::error::{AppendError, RETRY_AFTER};
 use alluvium_runtime::ingest::AppendAck;
@@ -130,16 +130,18 @@ impl Pipeline {
         Ok(())
     }
 
-    /// Beyond a few batches each, loads use only half of the append budget.
     fn is_full(&self) -> bool {
         LOAD_WINDOW_BATCHES <= self.batch_count
             || WINDOW_BYTES_MAX <= self.byte_count
-            || RECENT_BATCHES_MAX <= self.batch_count && !self.appends.has_spare_budget()
+            || !self.appends.has_room_for_load(self.batch_count)
     }
 
-    /// Adds a batch to the group. Returns true unless the group ends with it.
+    /// Adds a batch to the group. Returns true unless the group ends with it, as it must if the
+    /// next batch has to wait for acks.
     fn is_followed(&mut self, byte_count: usize) -> bool {
-        let has_room = self.group.add(byte_count) && self.group_age.elapsed() < GROUP_TIME_MAX;
+        let has_room = self.group.add(byte_count)
+            && self.group_age.elapsed() < GROUP_TIME_MAX
+            && self.appends.has_room_for_load(self.batch_count + 1);
         if !has_room {
             self.group.end();
             self.group_age = Stopwatch::start();
