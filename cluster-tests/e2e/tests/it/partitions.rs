@@ -27,6 +27,11 @@ async fn a_long_copy_or_flight_call_becomes_a_large_load() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_load_keeps_to_its_target() -> Result<()> {
+    run(&["unittest", "partitions.test_load_targets"]).await
+}
+
+#[tokio::test]
 async fn a_query_for_few_events_reads_little() -> Result<()> {
     run(&["unittest", "partitions.test_selective_scans"]).await
 }

@@ -14,7 +14,7 @@ use alluvium_formats::rows;
 use alluvium_query::Parameter;
 use alluvium_runtime::error::AppendError;
 use alluvium_runtime::ingest::ClientRows;
-use alluvium_service::append::{BulkAppend, sql_error};
+use alluvium_service::append::{BulkAppend, Input, sql_error};
 use alluvium_service::client::ClientContext;
 use arrow::record_batch::RecordBatch;
 use arrow_flight::FlightData;
@@ -112,10 +112,10 @@ impl FlightSql {
         }
         let name = writable(&self.node, requester, name).await?;
         let served = self.node.appends.stream(&name).await;
-        served.map_err(|error| status::append_status(&error))?;
+        let target = Arc::clone(&served.map_err(|error| status::append_status(&error))?.stream);
         let stamp = self.stamp(&name, &command.options).await?;
         let mut bulk = BulkAppend::new(Arc::clone(&self.node.appends), stamp);
-        let received = self.receive(requester, name, stream, &mut bulk, notices).await;
+        let received = self.receive(requester, &target, stream, &mut bulk, notices).await;
         let finished = bulk.finish().await;
         notices.add(bulk.take_notices());
         finished.map_err(|error| failure(error, &bulk))?;
@@ -126,11 +126,12 @@ impl FlightSql {
     async fn receive(
         &self,
         requester: &ClientContext,
-        mut name: String,
+        target: &Arc<alluvium_core::stream::Stream>,
         stream: PeekableFlightDataStream,
         bulk: &mut BulkAppend,
         notices: &CallNotices,
     ) -> Result<(), Status> {
+        let mut name = target.definition.name.clone();
         let mut batches = batches(stream);
         while let Some(batch) = batches.next().await {
             let batch = batch.map_err(Status::from)?;
@@ -138,7 +139,9 @@ impl FlightSql {
             name = writable(&self.node, requester, name).await?;
             for first in (0..batch.num_rows()).step_by(APPEND_ROWS) {
                 let piece = batch.slice(first, APPEND_ROWS.min(batch.num_rows() - first));
-                let appended = bulk.append(requester, &name, ClientRows::Columns(piece).into());
+                let input = Input::from(ClientRows::Columns(piece));
+                let input = Input { target: Some(Arc::clone(target)), ..input };
+                let appended = bulk.append(requester, &name, input);
                 appended.await.map_err(|error| failure(error, bulk))?;
                 notices.add(bulk.take_notices());
             }

@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 
 use alluvium_core::partition::ProducerSequence;
 use alluvium_core::schema::{Column, InputPolicy, StreamSchema, UnknownFields};
+use alluvium_core::stream::Stream;
 use alluvium_formats::rows::{self, BadRow, Intake, InvalidRows, Sifted};
 use alluvium_formats::sql::ddl;
 use alluvium_query::host::Freshness;
@@ -17,7 +18,7 @@ use alluvium_runtime::ingest::ClientRows;
 use alluvium_runtime::ingest::streams::ServedStream;
 use arrow::record_batch::RecordBatch;
 
-use super::{AppendService, EngineSource};
+use super::{AppendService, EngineSource, target};
 use crate::client::ClientContext;
 
 /// The largest input whose expressions are evaluated on the caller's thread. A larger one could
@@ -48,6 +49,8 @@ pub struct Input {
     pub partition: Option<u32>,
     /// True for a batch of a large load whose client sends the next without waiting for the ack.
     pub is_followed: bool,
+    /// The stream as it was when the load began, if the rows are part of one statement.
+    pub target: Option<Arc<Stream>>,
 }
 
 impl From<ClientRows> for Input {
@@ -63,6 +66,7 @@ impl From<ClientRows> for Input {
             is_replicated: false,
             partition: None,
             is_followed: false,
+            target: None,
         }
     }
 }
@@ -182,6 +186,9 @@ impl AppendService {
         served: &ServedStream,
         input: &Input,
     ) -> Result<Sifted, AppendError> {
+        if let Some(target) = &input.target {
+            target::check(target, &served.stream, &input.rows)?;
+        }
         let (schema, has_table) = (&served.stream.definition.schema, input.table(served).is_some());
         if has_table || !rows::is_direct(schema) {
             return self.sift(by, served, schema.clone(), &input.rows, has_table).await;

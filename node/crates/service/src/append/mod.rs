@@ -26,6 +26,7 @@ mod mirrored;
 mod patience;
 pub mod producers;
 mod records;
+mod target;
 mod unique;
 
 use std::sync::{Arc, OnceLock, Weak};

@@ -192,13 +192,17 @@ impl Session {
         loop {
             let message = tokio::select! {
                 biased;
-                () = copy.permit.stopped() => None,
-                _ = self.cancelled.changed() => None,
-                message = self.wire.next() => Some(message?),
+                () = copy.permit.stopped() => Err(StatementError::Cancelled),
+                _ = self.cancelled.changed() => Err(StatementError::Cancelled),
+                message = self.wire.next() => Ok(message?),
+                late = timed_out(self.settings.current.statement_timeout) => Err(late),
             };
-            let Some(message) = message else {
-                copy.cancellation.is_requested = true;
-                return Err(copy.end(sql, StatementError::Cancelled).await);
+            let message = match message {
+                Ok(message) => message,
+                Err(error) => {
+                    copy.cancellation.is_requested = true;
+                    return Err(copy.end(sql, error).await);
+                }
             };
             let Some(message) = message else {
                 return Err(std::io::Error::from(std::io::ErrorKind::UnexpectedEof).into());
@@ -246,7 +250,8 @@ impl Session {
         // Checked for each batch, so that a revocation takes effect during the `COPY`.
         let requester = self.requester();
         node.allowed(&requester, Privilege::Insert, name).await.map_err(SqlError::from)?;
-        let input = Input { bad: batch.bad, source: "COPY".into(), ..Input::from(batch.rows) };
+        let (source, target) = ("COPY".into(), Some(Arc::clone(&copy.stream)));
+        let input = Input { bad: batch.bad, source, target, ..Input::from(batch.rows) };
         let warnings = if let Some(load) = &mut copy.load {
             let added = Box::pin(node.appends.add_to_load(&requester, name, input, load));
             let (count, warnings) = self.load_step(added, &copy.permit, &copy.progress).await?;
@@ -296,6 +301,13 @@ impl Session {
             }
         }
     }
+}
+
+/// Returns the error for a client that has sent nothing for its `statement_timeout`, if it has one.
+async fn timed_out(timeout: Option<Duration>) -> StatementError {
+    let Some(after) = timeout else { return std::future::pending().await };
+    tokio::time::sleep(after).await;
+    StatementError::Deadline { after }
 }
 
 /// Returns the error suffix that reports how many rows a failed `COPY` appended.
