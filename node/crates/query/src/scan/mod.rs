@@ -2,9 +2,11 @@
 //!
 //! `snapshot` selects the segments and tail rows that a query reads, `table` plans the scan, and
 //! `segments` reads the Parquet files, unless `positions` can do without them.
-//! `estimates` informs the plans of distributed joins.
+//! `estimates` informs the plans of distributed
+//! joins, and `estimated` those of joins with tables and views.
 
 pub(crate) mod deferred;
+pub(crate) mod estimated;
 mod estimates;
 mod gaps;
 mod key_partitions;

@@ -45,6 +45,7 @@ mod index_work;
 mod indexes;
 mod insert;
 mod introspection;
+mod join_sides;
 mod locking;
 mod partitioned_queries;
 mod plan_cache;

@@ -28,6 +28,8 @@ use datafusion::physical_plan::{
 };
 use futures::{StreamExt, TryStreamExt, stream};
 
+use crate::scan::estimated::with_row_estimate;
+
 /// The input of one execution, by view, in the schema of the plan's [`GroupsExec`].
 #[derive(Debug, Default)]
 pub(crate) struct GroupRows(pub(crate) BTreeMap<ViewId, Groups>);
@@ -66,7 +68,8 @@ pub(crate) fn shared(
         ));
     }
     let parts = Arc::new(Parts { groups: groups.clone(), schema: Arc::clone(&schema) });
-    Ok(Arc::new(StreamingTableExec::try_new(schema, vec![parts], projection, None, false, limit)?))
+    let scan = StreamingTableExec::try_new(schema, vec![parts], projection, None, false, limit)?;
+    Ok(with_row_estimate(scan, groups.row_estimate()))
 }
 
 impl PartitionStream for Parts {

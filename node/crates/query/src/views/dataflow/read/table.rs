@@ -13,7 +13,7 @@ use alluvium_dataflow::reading::{Reading, SENT_RANGES_MAX};
 use alluvium_dataflow::rows::{Batches, Chosen};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{Index, Stored};
-use arrow::array::ArrayRef;
+use arrow::array::{Array, ArrayRef};
 use arrow::datatypes::SchemaRef;
 use async_trait::async_trait;
 use datafusion::catalog::{Session, TableProvider};
@@ -35,6 +35,8 @@ use parking_lot::Mutex;
 use super::access::{Access, listed_keys};
 use crate::distributed::routing::Routing;
 use crate::distributed::snapshot_scan::SnapshotScanExec;
+use crate::integers::to_usize;
+use crate::scan::estimated::with_row_estimate;
 use crate::scan::table::{HiddenColumns, visible};
 use crate::views::dataflow::clock::SharedTime;
 
@@ -143,6 +145,13 @@ impl RowsTable {
         self.plan.is_table.then(|| listed_keys(&self.plan, &terms))?
     }
 
+    /// Returns the most rows that a scan with these filters is expected to read.
+    fn row_estimate(&self, filters: &[Expr]) -> Result<usize, SqlError> {
+        let stored = to_usize(self.reading()?.progress.rows.unsigned_abs());
+        let listed = self.keys_in(filters).and_then(|keys| Some(keys.first()?.len()));
+        Ok(listed.map_or(stored, |listed| listed.min(stored)))
+    }
+
     /// Plans a scan on the nodes that have the rows, unless the statement needs only the first
     /// ones.
     fn scan_in_place(
@@ -231,14 +240,9 @@ impl TableProvider for RowsTable {
                 as Arc<dyn PartitionStream>
         });
         let parts = parts.collect();
-        Ok(Arc::new(StreamingTableExec::try_new(
-            schema,
-            parts,
-            Some(&projection),
-            ordering,
-            false,
-            limit,
-        )?))
+        let scan =
+            StreamingTableExec::try_new(schema, parts, Some(&projection), ordering, false, limit)?;
+        Ok(with_row_estimate(scan, self.row_estimate(filters)?))
     }
 }
 
