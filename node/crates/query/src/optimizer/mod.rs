@@ -15,6 +15,7 @@ pub(crate) mod guarded_conditions;
 pub(crate) mod join_keys;
 pub(crate) mod leaf_expressions;
 pub(crate) mod missing_sorts;
+pub(crate) mod narrow_decimals;
 pub(crate) mod runtime_filter;
 pub(crate) mod selective_scans;
 pub(crate) mod topk_pushdown;
@@ -33,9 +34,10 @@ pub(crate) fn finish(
     plan: Arc<dyn ExecutionPlan>,
     config: &ConfigOptions,
 ) -> Result<Arc<dyn ExecutionPlan>> {
-    let rules: [&dyn PhysicalOptimizerRule; 6] = [
+    let rules: [&dyn PhysicalOptimizerRule; 7] = [
         &selective_scans::SelectiveScans,
         &runtime_filter::RuntimeFilterPushdown,
+        &narrow_decimals::NarrowDecimals,
         &guarded_conditions::GuardedConditions,
         &fast_expressions::FastExpressions,
         &dictionary_like::DictionaryLike,

@@ -33,6 +33,7 @@ use parquet::errors::{ParquetError, Result as ParquetResult};
 use parquet::file::metadata::{PageIndexPolicy, ParquetMetaData, ParquetMetaDataReader};
 use parquet::file::page_index::column_index::ColumnIndexMetaData;
 
+use super::narrow_footer::{self, Decimals};
 use crate::host::SegmentPin;
 
 /// Ranges of a tiered segment that are closer than this are fetched by one request.
@@ -48,10 +49,10 @@ pub(crate) fn store_url() -> ObjectStoreUrl {
 #[derive(Clone, Debug)]
 pub(crate) struct PinnedSegment(pub(crate) SegmentPin);
 
-/// An LRU cache of parsed footers, by path.
+/// An LRU cache of parsed footers, by path and by the width of their decimals.
 #[derive(Debug)]
 pub(crate) struct Footers {
-    cache: Cache<PathBuf, Arc<ParquetMetaData>>,
+    cache: Cache<(PathBuf, Decimals), Arc<ParquetMetaData>>,
 }
 
 impl Footers {
@@ -59,7 +60,7 @@ impl Footers {
         let cache = Cache::builder()
             .eviction_policy(EvictionPolicy::lru())
             .max_capacity(bytes_max as u64)
-            .weigher(|_: &PathBuf, footer: &Arc<ParquetMetaData>| {
+            .weigher(|_: &(PathBuf, Decimals), footer: &Arc<ParquetMetaData>| {
                 u32::try_from(footer.memory_size()).unwrap_or(u32::MAX)
             })
             .build();
@@ -69,13 +70,14 @@ impl Footers {
     /// Returns the number of rows to decode at once from a segment, unless it cannot be read.
     pub(crate) async fn batch_rows(self: &Arc<Self>, segment: &SegmentPin) -> Option<usize> {
         let path: &Path = &segment.path;
-        if let Some(footer) = self.cache.get(path) {
+        if let Some(footer) = self.cache.get(&(path.to_path_buf(), Decimals::Wide)) {
             return Some(batch_rows(&footer));
         }
         let mut reader = SegmentReader {
             metrics: ParquetFileMetrics::new(0, "", &ExecutionPlanMetricsSet::new()),
             footers: Arc::clone(self),
             segment: segment.clone(),
+            decimals: Decimals::Wide,
             file: Arc::new(segment.guard.open(path).ok()?),
         };
         self.get(&mut reader).await.ok().as_deref().map(batch_rows)
@@ -84,8 +86,8 @@ impl Footers {
     /// Returns the footer of a segment, parsing it on a cache miss.
     async fn get(&self, reader: &mut SegmentReader) -> ParquetResult<Arc<ParquetMetaData>> {
         let segment = reader.segment.clone();
-        let path: &Path = &segment.path;
-        if let Some(metadata) = self.cache.get(path) {
+        let key = (segment.path.to_path_buf(), reader.decimals);
+        if let Some(metadata) = self.cache.get(&key) {
             return Ok(metadata);
         }
         // Two readers may parse the same footer, but neither blocks the other.
@@ -96,8 +98,12 @@ impl Footers {
         // The segment's own statistics have no bounds for a column that holds NaN.
         let has_bounds =
             |name: &str| segment.columns.iter().any(|it| it.name == name && it.max.is_some());
-        let metadata = Arc::new(without_bounds(metadata, has_bounds)?);
-        self.cache.insert(path.to_path_buf(), Arc::clone(&metadata));
+        let metadata = without_bounds(metadata, has_bounds)?;
+        let metadata = Arc::new(match key.1 {
+            Decimals::Wide => metadata,
+            Decimals::Narrow => narrow_footer::narrowed(&metadata)?,
+        });
+        self.cache.insert(key, Arc::clone(&metadata));
         // The cache would otherwise exceed its capacity until a later access.
         self.cache.run_pending_tasks();
         Ok(metadata)
@@ -156,6 +162,7 @@ impl ParquetFileReaderFactory for SegmentReaders {
             metrics: ParquetFileMetrics::new(partition_index, location, metrics),
             footers: Arc::clone(&self.footers),
             segment,
+            decimals: file.extension::<Decimals>().copied().unwrap_or_default(),
             file: Arc::new(opened),
         }))
     }
@@ -167,6 +174,7 @@ struct SegmentReader {
     metrics: ParquetFileMetrics,
     footers: Arc<Footers>,
     segment: SegmentPin,
+    decimals: Decimals,
     file: Arc<ReadRange>,
 }
 

@@ -47,6 +47,7 @@ mod insert;
 mod introspection;
 mod join_sides;
 mod locking;
+mod narrow_decimals;
 mod partitioned_queries;
 mod plan_cache;
 mod planning_limits;

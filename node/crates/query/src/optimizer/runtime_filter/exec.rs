@@ -102,6 +102,11 @@ impl RuntimeFilterExec {
         Self::plan(Role::Probe, input, column, keys)
     }
 
+    /// Returns the input if this operator applies its filter.
+    pub(super) fn probed_input(&self) -> Option<&Plan> {
+        matches!(self.role, Role::Probe).then_some(&self.input)
+    }
+
     fn plan(role: Role, input: Plan, column: usize, keys: Arc<Keys>) -> Plan {
         Arc::new(Self { role, input, column, keys, metrics: ExecutionPlanMetricsSet::new() })
     }

@@ -64,6 +64,11 @@ impl PhysicalOptimizerRule for RuntimeFilterPushdown {
     }
 }
 
+/// Returns the input of a plan that applies a runtime filter.
+pub(super) fn probed_input(plan: &Plan) -> Option<&Plan> {
+    plan.downcast_ref::<RuntimeFilterExec>()?.probed_input()
+}
+
 /// Returns true if unmatched rows of the probe side do not affect the result.
 fn drops_unmatched(join: &HashJoinExec) -> bool {
     use JoinType::{Inner, Left, LeftAnti, LeftSemi, RightSemi};
