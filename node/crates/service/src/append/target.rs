@@ -22,7 +22,7 @@ pub(super) fn check(
         let name = &target.definition.name;
         return Err(refusal(format!(
             "\"{name}\" was dropped or renamed during the load, and the name now belongs to \
-             another stream or table; run the load again if that is meant"
+             another stream or table; start another load if that is meant"
         )));
     }
     let (before, now) = (&target.definition.schema, &present.definition.schema);
@@ -37,7 +37,7 @@ pub(super) fn check(
         if meant.zip(stored_name(now, names_now.find(name))).is_some_and(|(a, b)| a != b) {
             return Err(refusal(format!(
                 "column \"{name}\" was dropped or renamed during the load, and the name now \
-                 belongs to another column; run the load again with the present columns"
+                 belongs to another column; load the remaining rows under the present names"
             )));
         }
     }
