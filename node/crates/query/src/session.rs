@@ -42,6 +42,7 @@ use crate::optimizer::distinct_rows::DistinctRows;
 use crate::optimizer::eager_aggregation::EagerAggregation;
 use crate::optimizer::filter_pushdown::UnambiguousFilterPushdown;
 use crate::optimizer::join_keys::DynamicFilters;
+use crate::optimizer::join_sides::JoinSides;
 use crate::optimizer::missing_sorts::MissingSorts;
 use crate::optimizer::topk_pushdown::TopKPushdown;
 use crate::optimizer::values_subqueries::ValuesSubqueries;
@@ -136,7 +137,7 @@ fn build(options: &EngineOptions) -> Result<SessionState, EngineError> {
         .with_default_features()
         .with_query_planner(Arc::new(BarrierPlanner))
         .with_optimizer_rules(logical_rules())
-        .with_physical_optimizer_rules(physical_rules())
+        .with_physical_optimizer_rules(physical_rules(options))
         .build();
     state
         .register_function_rewrite(Arc::new(Literals))
@@ -178,8 +179,12 @@ fn logical_rules() -> Vec<Arc<dyn OptimizerRule + Send + Sync>> {
 /// Returns DataFusion's physical rules with this crate's rules inserted. Eager aggregation and
 /// top-k pushdown run after projections have been merged into joins, but before the joins' dynamic
 /// filters are pushed down.
-fn physical_rules() -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
+fn physical_rules(options: &EngineOptions) -> Vec<Arc<dyn PhysicalOptimizerRule + Send + Sync>> {
     let mut rules = PhysicalOptimizer::new().rules;
+    let memory_bytes = options.statement_bytes_max.min(options.memory_bytes_max);
+    let join_sides = JoinSides { memory_bytes };
+    let index = rules.iter().position(|rule| rule.name() == join_sides.name());
+    rules[index.expect("DataFusion has this rule")] = Arc::new(join_sides);
     let index = rules.iter().position(|rule| rule.name() == FilterPushdown::new().name());
     rules[index.expect("DataFusion has this rule")] = Arc::new(UnambiguousFilterPushdown);
     let dynamic = FilterPushdown::new_post_optimization();

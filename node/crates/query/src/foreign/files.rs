@@ -32,9 +32,15 @@ use parking_lot::Mutex;
 
 use super::{external, parquet, scan_schema, stream_schema};
 use crate::host::Host;
+use crate::integers::to_usize;
+use crate::scan::estimated::with_row_estimate;
 
 /// The most notices about the files of one table. A thousand files may all have the same.
 const NOTICES_MAX: usize = 10;
+
+/// The bytes that a row is taken to have in a file. It is low, because files may be compressed, and
+/// a join had better take a small input for a large one than the reverse.
+const ROW_BYTES: u64 = 16;
 
 /// The files of a table.
 #[derive(Debug)]
@@ -64,6 +70,12 @@ pub(super) struct ScannedFile {
     /// The values in its path, by the name of their column.
     pub(super) constants: BTreeMap<String, ScalarValue>,
     fetched: Option<Source>,
+}
+
+/// Estimates the rows of files from their sizes, unless one of those is unknown.
+fn row_estimate(files: &[ScannedFile]) -> Option<usize> {
+    let sizes = files.iter().map(|file| (file.entry.size != 0).then_some(file.entry.size));
+    Some(to_usize(sizes.sum::<Option<u64>>()?.div_ceil(ROW_BYTES)))
 }
 
 impl FilesTable {
@@ -258,14 +270,18 @@ impl TableProvider for FilesTable {
                 Arc::new(WholeFiles { store, files, schema, read: read.clone() })
             });
             let partitions = partitions.collect();
-            scans.push(Arc::new(StreamingTableExec::try_new(
+            let scan = StreamingTableExec::try_new(
                 Arc::clone(&schema),
                 partitions,
                 None,
                 [],
                 false,
                 limit,
-            )?));
+            )?;
+            scans.push(match row_estimate(&others) {
+                Some(row_count) => with_row_estimate(Arc::new(scan), row_count),
+                None => Arc::new(scan),
+            });
         }
         if scans.is_empty() {
             Ok(Arc::new(EmptyExec::new(schema)))

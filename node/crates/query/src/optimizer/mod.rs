@@ -13,6 +13,7 @@ pub(crate) mod fast_expressions;
 pub(crate) mod filter_pushdown;
 pub(crate) mod guarded_conditions;
 pub(crate) mod join_keys;
+pub(crate) mod join_sides;
 pub(crate) mod leaf_expressions;
 pub(crate) mod missing_sorts;
 pub(crate) mod narrow_decimals;

@@ -18,6 +18,7 @@ use datafusion::physical_plan::streaming::{PartitionStream, StreamingTableExec};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryFutureExt};
 
+use super::estimated::with_row_estimate;
 use crate::output::BatchStream;
 
 /// Computes rows that begin with the table's columns. It may leave out those that fail a filter.
@@ -31,15 +32,21 @@ pub(crate) struct DeferredTable {
     /// The columns whose comparisons with constants are passed to `compute`.
     keys: Vec<String>,
     filters: Vec<Expr>,
+    /// The most rows that the table can have, if that is known.
+    rows_max: Option<usize>,
 }
 
 impl DeferredTable {
     pub(crate) fn new(schema: SchemaRef, compute: Arc<Compute>) -> DeferredTable {
-        DeferredTable { schema, compute, keys: Vec::new(), filters: Vec::new() }
+        DeferredTable { schema, compute, keys: Vec::new(), filters: Vec::new(), rows_max: None }
     }
 
     pub(crate) fn with_keys(self, keys: Vec<String>) -> DeferredTable {
         DeferredTable { keys, ..self }
+    }
+
+    pub(crate) fn with_rows_max(self, rows_max: usize) -> DeferredTable {
+        DeferredTable { rows_max: Some(rows_max), ..self }
     }
 
     /// Other filters could fail on a row that is read but is not in the table.
@@ -89,14 +96,11 @@ impl TableProvider for DeferredTable {
         let filters = unnormalize_cols(filters.iter().cloned());
         let scan = Arc::new(DeferredTable { filters, ..self.clone() });
         let schema = Arc::clone(&self.schema);
-        Ok(Arc::new(StreamingTableExec::try_new(
-            schema,
-            vec![scan],
-            projection,
-            None,
-            false,
-            limit,
-        )?))
+        let scan = StreamingTableExec::try_new(schema, vec![scan], projection, None, false, limit)?;
+        Ok(match self.rows_max {
+            Some(row_count) => with_row_estimate(Arc::new(scan), row_count),
+            None => Arc::new(scan),
+        })
     }
 }
 

@@ -1,4 +1,4 @@
-//! Gives a streaming scan an estimate of its rows.
+//! Gives a scan, or another operator without statistics, an estimate of its rows.
 //!
 //! DataFusion builds the hash table of a join on the smaller input. If it knows the size of only
 //! one, it takes that, so a table of a hundred rows would probe a million events in memory.
@@ -15,7 +15,6 @@ use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::metrics::MetricsSet;
 use datafusion::physical_plan::projection::ProjectionExec;
 use datafusion::physical_plan::statistics::StatisticsArgs;
-use datafusion::physical_plan::streaming::StreamingTableExec;
 use datafusion::physical_plan::{
     ChildrenPropertiesMode, DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties,
     ReplaceChildrenOptions,
@@ -23,52 +22,63 @@ use datafusion::physical_plan::{
 
 type Plan = Arc<dyn ExecutionPlan>;
 
-/// A scan that differs from the wrapped one only in its statistics.
+/// An operator that differs from the wrapped one only in its statistics. It hides what that
+/// requires of its inputs, so an operator with inputs must be unwrapped before exchanges are
+/// planned.
 #[derive(Debug)]
-struct EstimatedScan {
-    scan: Plan,
+struct Estimated {
+    plan: Plan,
     row_count: usize,
 }
 
-/// Returns a plan that runs `scan`, and tells the optimizer that it has about `row_count` rows.
-pub(crate) fn with_row_estimate(scan: StreamingTableExec, row_count: usize) -> Plan {
-    Arc::new(EstimatedScan { scan: Arc::new(scan), row_count })
+/// Returns a plan that runs `plan`, and tells the optimizer that it has about `row_count` rows.
+pub(crate) fn with_row_estimate(plan: Plan, row_count: usize) -> Plan {
+    Arc::new(Estimated { plan, row_count })
 }
 
-impl EstimatedScan {
-    fn around(&self, scan: Plan) -> Plan {
-        Arc::new(EstimatedScan { scan, row_count: self.row_count })
+/// The inverse of [`with_row_estimate`]. Returns `None` for any other plan.
+pub(crate) fn without_row_estimate(plan: &Plan) -> Option<&Plan> {
+    plan.downcast_ref::<Estimated>().map(|estimated| &estimated.plan)
+}
+
+impl Estimated {
+    fn around(&self, plan: Plan) -> Plan {
+        with_row_estimate(plan, self.row_count)
     }
 }
 
-impl DisplayAs for EstimatedScan {
+impl DisplayAs for Estimated {
     fn fmt_as(&self, format: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.scan.fmt_as(format, f)
+        self.plan.fmt_as(format, f)
     }
 }
 
-impl ExecutionPlan for EstimatedScan {
+impl ExecutionPlan for Estimated {
     fn name(&self) -> &str {
-        self.scan.name()
+        self.plan.name()
     }
 
     fn properties(&self) -> &Arc<PlanProperties> {
-        self.scan.properties()
+        self.plan.properties()
     }
 
     fn children(&self) -> Vec<&Plan> {
-        Vec::new()
+        self.plan.children()
     }
 
     fn apply_expressions(
         &self,
         visit: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> Result<TreeNodeRecursion>,
     ) -> Result<TreeNodeRecursion> {
-        self.scan.apply_expressions(visit)
+        self.plan.apply_expressions(visit)
     }
 
-    fn replace_children(self: Arc<Self>, _: Vec<Plan>, _: ReplaceChildrenOptions) -> Result<Plan> {
-        Ok(self)
+    fn replace_children(
+        self: Arc<Self>,
+        children: Vec<Plan>,
+        options: ReplaceChildrenOptions,
+    ) -> Result<Plan> {
+        Ok(self.around(Arc::clone(&self.plan).replace_children(children, options)?))
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
@@ -77,23 +87,23 @@ impl ExecutionPlan for EstimatedScan {
     }
 
     fn execute(&self, index: usize, task: Arc<TaskContext>) -> Result<SendableRecordBatchStream> {
-        self.scan.execute(index, task)
+        self.plan.execute(index, task)
     }
 
     fn metrics(&self) -> Option<MetricsSet> {
-        self.scan.metrics()
+        self.plan.metrics()
     }
 
     fn fetch(&self) -> Option<usize> {
-        self.scan.fetch()
+        self.plan.fetch()
     }
 
     fn with_fetch(&self, limit: Option<usize>) -> Option<Plan> {
-        self.scan.with_fetch(limit).map(|scan| self.around(scan))
+        self.plan.with_fetch(limit).map(|plan| self.around(plan))
     }
 
     fn try_swapping_with_projection(&self, projection: &ProjectionExec) -> Result<Option<Plan>> {
-        Ok(self.scan.try_swapping_with_projection(projection)?.map(|scan| self.around(scan)))
+        Ok(self.plan.try_swapping_with_projection(projection)?.map(|plan| self.around(plan)))
     }
 
     // The count is never exact, or DataFusion would answer `count(*)` from it.

@@ -28,6 +28,7 @@ use crate::change_records::RowCodec;
 use crate::context::stored::ReadStored;
 use crate::context::{Context, Pinned};
 use crate::host::Freshness;
+use crate::integers::to_usize;
 use crate::scan::deferred::DeferredTable;
 use crate::scan::snapshot::ReadSnapshot;
 use crate::scan::table::{HiddenColumns, StreamTable, visible};
@@ -238,6 +239,7 @@ impl<'a> Relations<'a> {
         let all = nullable(query_schema(&cut.stream.definition.schema).fields());
         let schema = if hidden == HiddenColumns::Included { all } else { visible(&all) };
         let keys = table_replay::key_names(&cut.stream).collect();
+        let rows_max = to_usize(cut.event_count());
         let context = self.context.clone();
         let cut = cut.clone();
         let replay = move |filters| {
@@ -249,7 +251,8 @@ impl<'a> Relations<'a> {
             }
             .boxed()
         };
-        Arc::new(DeferredTable::new(schema, Arc::new(replay)).with_keys(keys))
+        let table = DeferredTable::new(schema, Arc::new(replay));
+        Arc::new(table.with_keys(keys).with_rows_max(rows_max))
     }
 
     /// Returns the rows of a dataflow by the plan of its audits, which orders ties as it does and

@@ -69,7 +69,7 @@ pub(crate) fn shared(
     }
     let parts = Arc::new(Parts { groups: groups.clone(), schema: Arc::clone(&schema) });
     let scan = StreamingTableExec::try_new(schema, vec![parts], projection, None, false, limit)?;
-    Ok(with_row_estimate(scan, groups.row_estimate()))
+    Ok(with_row_estimate(Arc::new(scan), groups.row_estimate()))
 }
 
 impl PartitionStream for Parts {

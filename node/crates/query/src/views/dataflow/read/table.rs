@@ -242,7 +242,7 @@ impl TableProvider for RowsTable {
         let parts = parts.collect();
         let scan =
             StreamingTableExec::try_new(schema, parts, Some(&projection), ordering, false, limit)?;
-        Ok(with_row_estimate(scan, self.row_estimate(filters)?))
+        Ok(with_row_estimate(Arc::new(scan), self.row_estimate(filters)?))
     }
 }
 
