@@ -260,11 +260,19 @@ def tables(console):
     console.shot("cluster")
 
 
+def watch(within):
+    # A poll replaces the link while rates change. Before a click, Playwright waits for two frames
+    # with the same element, which a busy machine may never draw. The focus outlasts a poll.
+    link = within.get_by_role("link", name="Watch")
+    expect(link).to_be_visible()
+    link.press("Enter")
+
+
 def tail(console):
     section("a view is watched while events come in")
     page = console.page
     console.open("tables")
-    page.get_by_role("link", name="Watch").click()
+    watch(page)
     alpe = page.locator('[aria-label="Groups"] tr', has_text="Alpe")
     expect(alpe.locator('[data-name="rides"]')).to_have_text("280")
     for first in range(1400, 1450, 10):
@@ -304,7 +312,7 @@ def tail_rows(console):
     console.open("tables")
     view = page.locator('[aria-label="Views"] tr', has_text="colours")
     expect(view.locator('[data-name="Source"]')).to_have_text("bikes")
-    view.get_by_role("link", name="Watch").click()
+    watch(view)
     shown = page.locator('[aria-label="Groups"] tbody tr')
     copies = shown.filter(has_text="red").locator('[data-name="Copies"]')
     expect(copies).to_have_text("3")
