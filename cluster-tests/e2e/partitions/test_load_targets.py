@@ -1,7 +1,5 @@
 """A running COPY or Flight call keeps to its stream, its columns and its time limit."""
 
-import time
-
 import psycopg
 import pyarrow
 from adbc_driver_flightsql import dbapi
@@ -71,7 +69,6 @@ class LoadTargets(Case):
 
     def test_a_silent_client_meets_its_statement_timeout(self):
         def wait_for_the_end():
-            time.sleep(0.5)
             running = "SELECT count(*) FROM system.queries WHERE statement LIKE 'COPY%'"
             until(lambda: self.sql(running) == [(0,)])
 
