@@ -1,4 +1,4 @@
-//! Swaps the sides of a hash join if only its probe side is sure to fit into memory.
+//! Swaps the sides of a hash join if only its probe side is likely to fit into memory.
 //!
 //! A hash join does not spill. DataFusion compares numbers of rows, whatever their width, and
 //! guesses that a condition which it cannot analyze passes a fifth of them. Here each side is also
