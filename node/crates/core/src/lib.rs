@@ -25,6 +25,7 @@
 //! | [`codec`] | the binary encoding of commands and checkpoints |
 #![forbid(unsafe_code)]
 
+pub mod arena;
 pub mod change_log;
 pub mod cluster_clock;
 pub mod codec;

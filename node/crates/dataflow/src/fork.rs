@@ -108,7 +108,7 @@ impl StateStore for Fork {
 
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
         let puts = writes.puts.iter().map(|(key, value)| key.len() + value.len());
-        let sizes = puts.chain(writes.deletes.iter().map(Vec::len));
+        let sizes = puts.chain(writes.deletes.iter().map(<[u8]>::len));
         let bytes: usize = sizes.map(|size| size + ENTRY_OVERHEAD).sum();
         let memory = Arc::clone(&self.budget)
             .try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
@@ -116,8 +116,8 @@ impl StateStore for Fork {
 
         let mut overlay = self.overlay.lock();
         let entries = Arc::make_mut(&mut overlay.entries);
-        entries.extend(writes.deletes.iter().map(|key| (key.clone(), None)));
-        entries.extend(writes.puts.iter().map(|(key, value)| (key.clone(), Some(value.clone()))));
+        entries.extend(writes.deletes.iter().map(|key| (key.to_vec(), None)));
+        entries.extend(writes.puts.iter().map(|(key, value)| (key.to_vec(), Some(value.to_vec()))));
         overlay.progress = Some(progress.to_vec());
         overlay.memory.push(Arc::new(memory));
         Ok(())

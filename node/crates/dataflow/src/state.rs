@@ -311,7 +311,7 @@ impl State {
         self.close();
         let feed = std::mem::take(&mut self.feed);
         let own_puts = writes.puts.len();
-        writes.puts.append(&mut lent.puts);
+        writes.puts.append(lent.puts);
         let writes = Arc::new(writes);
         self.behind.finish()?;
         if may_lag && let Some(permit) = dataflows.steps.spare() {
@@ -320,7 +320,7 @@ impl State {
             self.write(plan, &writes, &progress)?;
         }
         if let Some(loan) = &mut loan {
-            loan.cache.write(&writes.deletes, &writes.puts[..own_puts]);
+            loan.cache.write(&writes.deletes, writes.puts.iter().take(own_puts));
         }
         self.cache = cache;
         self.feed = feed;

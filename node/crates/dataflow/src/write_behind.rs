@@ -113,9 +113,12 @@ impl WriteBehind {
 impl PendingWrite {
     fn change(&self, number: usize) -> Change<'_> {
         let Writes { puts, deletes, .. } = &*self.writes;
-        match puts.get(number) {
-            Some((key, value)) => (key, Some(value)),
-            None => (&deletes[number - puts.len()], None),
+        match number.checked_sub(puts.len()) {
+            Some(index) => (deletes.at(index), None),
+            None => {
+                let (key, value) = puts.at(number);
+                (key, Some(value))
+            }
         }
     }
 

@@ -106,6 +106,6 @@ pub use tail::{Tail, TailBatch};
 pub use tier_lease::LocalLease;
 pub use view_partition::{QuarantinedEvent, ViewPartitionId};
 pub use views::{
-    ChunkState, GroupCursor, QuarantineRow, ViewCheckpoint, ViewChunk, ViewContents, ViewImport,
-    ViewStates, VisitGroup,
+    ChunkState, GroupCursor, GroupWrites, QuarantineRow, ViewCheckpoint, ViewChunk, ViewContents,
+    ViewImport, ViewStates, VisitGroup,
 };

@@ -29,6 +29,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use alluvium_core::ids::{Offset, ViewId};
+use alluvium_core::merging::Change;
 use alluvium_core::merging::merge;
 use rocksdb::WriteBatch;
 
@@ -40,6 +41,7 @@ use crate::shared::Shared;
 use crate::view_partition::{QuarantinedEvent, ViewPartitionId};
 use crate::write_buffer::add_groups;
 
+pub use buffered::GroupWrites;
 pub use cursor::GroupCursor;
 pub use rows::ViewContents;
 pub(crate) use transfer::clear_imports;
@@ -144,10 +146,25 @@ impl ViewStates {
         checkpoint: ViewCheckpoint<'_>,
         row: &[u8],
     ) -> Result<(), StoreError> {
+        let deletes = checkpoint.deletes.iter().map(|group| (&group[..], None));
+        let puts = checkpoint.puts.iter().map(|(group, state)| (&group[..], Some(&state[..])));
+        self.write_changes(id, deletes.chain(puts).collect(), checkpoint, row)
+    }
+
+    /// Like [`ViewStates::write_with_row`], with `changes` in place of the deletes and puts.
+    fn write_changes(
+        &self,
+        id: ViewPartitionId,
+        mut changes: Vec<Change<'_>>,
+        checkpoint: ViewCheckpoint<'_>,
+        row: &[u8],
+    ) -> Result<(), StoreError> {
         if self.overlay(id).is_some() {
             self.shared.drain_views()?;
         }
-        let mut batch = WriteBatch::with_capacity_bytes(batch_bytes(&checkpoint) + row.len());
+        let values = checkpoint.values.iter().map(|value| (&value[..], None));
+        let bytes = batch_bytes(changes.iter().copied().chain(values));
+        let mut batch = WriteBatch::with_capacity_bytes(bytes + row.len());
         let deleted = [
             (view_group::TAG, checkpoint.delete_ranges),
             (view_value::TAG, checkpoint.delete_value_ranges),
@@ -162,11 +179,8 @@ impl ViewStates {
         }
         // The memtable inserts a key fastest just after the previous one. The sort is stable, so a
         // group that is both deleted and put stays.
-        let deletes = checkpoint.deletes.iter().map(|group| (&group[..], None));
-        let puts = checkpoint.puts.iter().map(|(group, state)| (&group[..], Some(&state[..])));
-        let mut changes = Vec::from_iter(deletes.chain(puts));
         changes.sort_by_key(|(group, _)| *group);
-        add_groups(id, changes.into_iter(), &mut batch);
+        add_groups(id, changes.iter().copied(), &mut batch);
         let mut value = Vec::new();
         for distinct in checkpoint.values {
             let key = view_value::key(id, distinct);
@@ -179,8 +193,8 @@ impl ViewStates {
         if let Some(kept) = kept {
             self.shared.views.quarantined.lock().insert(id, kept);
         }
-        let puts = checkpoint.puts.iter().map(|(group, _)| group);
-        let keys = puts.chain(checkpoint.deletes).chain(checkpoint.values);
+        let groups = changes.iter().map(|(group, _)| *group);
+        let keys = groups.chain(checkpoint.values.iter().map(Vec::as_slice));
         self.flush_long_keys(self.note_long_keys(keys))?;
         self.flush_if_due()
     }
@@ -545,12 +559,11 @@ fn visit_rows(
 
 /// Returns about the size of the batch that writes a checkpoint. A batch that grows by doubling
 /// leaves several times its size in the C allocator's arena of each thread that has written one.
-fn batch_bytes(checkpoint: &ViewCheckpoint<'_>) -> usize {
+fn batch_bytes<'a>(changes: impl Iterator<Item = Change<'a>>) -> usize {
     // An entry has a type, two lengths, the prefix of its key and a checksum.
     const ENTRY_BYTES: usize = 16 + keys::VIEW_KEY_BYTES;
-    let puts = checkpoint.puts.iter().map(|(group, state)| group.len() + state.len());
-    let keys = checkpoint.deletes.iter().chain(checkpoint.values).map(Vec::len);
-    puts.chain(keys).map(|bytes| ENTRY_BYTES + bytes).sum::<usize>() + 2 * ENTRY_BYTES
+    let sizes = changes.map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len));
+    sizes.map(|bytes| ENTRY_BYTES + bytes).sum::<usize>() + 2 * ENTRY_BYTES
 }
 
 fn key_range(tag: u8, id: ViewPartitionId, start: &[u8], end: Option<&[u8]>) -> (Vec<u8>, Vec<u8>) {

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use alluvium_core::arena::ByteStrings;
 use alluvium_views::dataflow::{Progress, Scan, StorageError, Stored, Visit};
 use parking_lot::Mutex;
 
@@ -94,7 +95,11 @@ impl Cache {
     }
 
     /// Applies the writes of a step.
-    pub fn write(&mut self, deletes: &[Vec<u8>], puts: &[(Vec<u8>, Vec<u8>)]) {
+    pub fn write<'a>(
+        &mut self,
+        deletes: &'a ByteStrings,
+        puts: impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + Clone,
+    ) {
         // What the step has read is from before its writes.
         let notes = self.notes.get_mut();
         notes.bytes = 0;
@@ -112,7 +117,7 @@ impl Cache {
         // An operator that replaces entries is likely to replace the new ones in a later step.
         let mut replacing = BTreeSet::new();
         let mut gap = Gap::default();
-        for key in deletes {
+        for key in deletes.iter() {
             replacing.insert(key.first_chunk::<SPACE_BYTES>());
             self.points.forget(key);
             if self.ranges.has(key, &mut gap) {
@@ -121,17 +126,17 @@ impl Cache {
         }
         if let Some(filter) = &mut self.filter {
             filter.reserve(puts.len());
-            filter.add(puts.iter().map(|(key, _)| key.as_slice()));
+            filter.add(puts.clone().map(|(key, _)| key));
         }
         for (key, value) in puts {
             let is_point = self.points.update(key, value);
             if self.ranges.has(key, &mut gap) {
-                self.ranges.put(key.clone(), value.clone());
+                self.ranges.put(key.to_vec(), value.to_vec());
             } else if !is_point
                 && replacing.contains(&key.first_chunk())
                 && memory_of(key, Some(value)) <= self.room()
             {
-                self.points.add(key.clone(), Some(value.clone()));
+                self.points.add(key.to_vec(), Some(value.to_vec()));
             }
             if self.half_bytes < self.entry_bytes() {
                 self.empty();

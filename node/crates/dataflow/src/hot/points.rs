@@ -43,7 +43,11 @@ impl Points {
         let Some(known) = self.values.get_mut(key) else { return false };
         let known = known.get_or_insert_default();
         self.bytes = self.bytes - known.len() + value.len();
-        *known = value.to_vec();
+        if known.len() == value.len() {
+            known.copy_from_slice(value);
+        } else {
+            *known = value.to_vec();
+        }
         true
     }
 

@@ -93,23 +93,23 @@ impl StateStore for Overlay {
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
         // An entry that has come and gone leaves no patch. Deferred work belongs to no shard.
         let mut patches = Writes::default();
-        let keys = Vec::from_iter(writes.deletes.iter().map(Vec::as_slice));
+        let keys = Vec::from_iter(writes.deletes.iter());
         let mut rewritten = Vec::new();
         for (key, patch) in keys.iter().zip(self.patches.get(&keys)?) {
             match patch {
                 Some(_) => rewritten.push(*key),
-                None => patches.puts.push((key.to_vec(), vec![0])),
+                None => patches.puts.push(key, &[0]),
             }
         }
         for (key, base) in rewritten.iter().zip(self.base.get(&rewritten)?) {
             match base {
-                Some(_) => patches.puts.push((key.to_vec(), vec![0])),
-                None => patches.deletes.push(key.to_vec()),
+                Some(_) => patches.puts.push(key, &[0]),
+                None => patches.deletes.push(key),
             }
         }
-        let changed =
-            writes.puts.iter().map(|(key, value)| (key.clone(), [&[1], &value[..]].concat()));
-        patches.puts.extend(changed);
+        for (key, value) in writes.puts.iter() {
+            patches.puts.push_joined(&[key], &[&[1], value]);
+        }
         self.patches.write(&patches, progress)
     }
 

@@ -150,10 +150,10 @@ impl StateStore for MemStore {
         }
         let entries = Arc::make_mut(&mut contents.entries);
         writes.deletes.iter().for_each(|key| drop(entries.remove(key)));
-        for (key, _) in writes.added.iter().map(|index| &writes.puts[*index]) {
+        for (key, _) in writes.added.iter().map(|index| writes.puts.at(*index)) {
             assert!(!entries.contains_key(key), "the added key {key:?} is stored already");
         }
-        entries.extend(writes.puts.iter().cloned());
+        entries.extend(writes.puts.iter().map(|(key, value)| (key.to_vec(), value.to_vec())));
         contents.progress = Some(progress.to_vec());
         Ok(())
     }

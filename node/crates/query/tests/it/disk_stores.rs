@@ -98,7 +98,7 @@ impl DiskStore {
         let mut writes = Writes { puts, ..Writes::default() };
         let scanned = self.disk.scan(&[], None, &mut |key, _| {
             if !contents.entries.contains_key(key) {
-                writes.deletes.push(key.to_vec());
+                writes.deletes.push(key);
             }
             ControlFlow::Continue(())
         });

@@ -108,8 +108,8 @@ fn writes(choice: u8, value: u8) -> Writes {
     let mut writes = Writes::default();
     for (key, digit) in [(0, choice % 3), (1, choice / 3)] {
         match digit {
-            1 => writes.puts.push((vec![key], vec![value])),
-            2 => writes.deletes.push(vec![key]),
+            1 => writes.puts.push(&[key], &[value]),
+            2 => writes.deletes.push(&[key]),
             _ => {}
         }
     }

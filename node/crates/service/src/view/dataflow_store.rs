@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use alluvium_core::ids::{PartitionNumber, ViewId};
 use alluvium_dataflow::copies::{StateStore, StateStores};
 use alluvium_dataflow::packed_store::PackedStore;
-use alluvium_store::{Store, StoreError, ViewCheckpoint, ViewChunk, ViewPartitionId, ViewStates};
+use alluvium_store::{GroupWrites, Store, StoreError, ViewChunk, ViewPartitionId, ViewStates};
 use alluvium_views::dataflow::{Progress, Scan, StorageError, Stored, Visit, Writes};
 use bytes::Bytes;
 
@@ -115,9 +115,9 @@ impl StateStore for DataflowStore {
 
     fn write(&self, writes: &Writes, progress: &[u8]) -> Result<(), StorageError> {
         let Writes { puts, deletes, added, .. } = writes;
-        let checkpoint = ViewCheckpoint { row: progress, puts, deletes, ..Default::default() };
-        self.states.pace_large_entries(&checkpoint);
-        let is_full = self.states.write_buffered(self.place, checkpoint, added);
+        let writes = GroupWrites { row: progress, puts, deletes, added };
+        self.states.pace_large_entries(writes);
+        let is_full = self.states.write_buffered(self.place, writes);
         if is_full.map_err(|error| self.failed(&error))?
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {

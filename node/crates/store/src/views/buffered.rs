@@ -2,9 +2,13 @@
 
 use std::sync::Arc;
 
+use alluvium_core::arena::{ByteStrings, Entries};
+use alluvium_core::merging::Change;
+
 use super::long_keys::LONG_KEY_BYTES;
 use super::{ViewCheckpoint, ViewStates, batch_bytes};
 use crate::error::StoreError;
+use crate::keys::view_row;
 use crate::view_partition::ViewPartitionId;
 use crate::write_buffer::{Overlay, Run};
 
@@ -14,9 +18,29 @@ const MEMTABLE_DIVISOR: usize = 8;
 /// A write of more than this part of the buffer is sorted well enough to go to the database.
 const WRITE_DIVISOR: usize = 8;
 
+/// A checkpoint that only puts and deletes groups.
+#[derive(Clone, Copy, Debug)]
+pub struct GroupWrites<'a> {
+    /// The progress row.
+    pub row: &'a [u8],
+    /// Keys of deleted groups. Applied before `puts`.
+    pub deletes: &'a ByteStrings,
+    /// Keys and values of changed groups.
+    pub puts: &'a Entries,
+    /// The indexes of some puts whose groups do not exist.
+    pub added: &'a [usize],
+}
+
+impl<'a> GroupWrites<'a> {
+    /// Returns the deletes, and then the puts.
+    pub(super) fn changes(self) -> impl Iterator<Item = Change<'a>> + Clone {
+        let puts = self.puts.iter().map(|(group, state)| (group, Some(state)));
+        self.deletes.iter().map(|group| (group, None)).chain(puts)
+    }
+}
+
 impl ViewStates {
-    /// Like [`ViewStates::write`], for a checkpoint that only puts and deletes groups. It is likely
-    /// to stay in memory for a while. `added` are the indexes of puts whose groups do not exist.
+    /// Like [`ViewStates::write`], but the write is likely to stay in memory for a while.
     ///
     /// Returns true if the caller should have another thread [drain](ViewStates::drain) the buffer.
     /// A later write does that otherwise.
@@ -26,20 +50,21 @@ impl ViewStates {
     pub fn write_buffered(
         &self,
         id: ViewPartitionId,
-        checkpoint: ViewCheckpoint<'_>,
-        added: &[usize],
+        writes: GroupWrites<'_>,
     ) -> Result<bool, StoreError> {
         let due_bytes = self.shared.options.state_memtable_bytes / MEMTABLE_DIVISOR;
-        let mut keys = checkpoint.puts.iter().map(|(key, _)| key).chain(checkpoint.deletes);
-        if due_bytes / WRITE_DIVISOR < batch_bytes(&checkpoint)
-            || keys.any(|key| LONG_KEY_BYTES <= key.len())
+        if due_bytes / WRITE_DIVISOR < batch_bytes(writes.changes())
+            || writes.changes().any(|(group, _)| LONG_KEY_BYTES <= group.len())
         {
             self.drain()?;
-            return self.write(id, checkpoint).map(|()| false);
+            let row = view_row::encode(writes.row);
+            let changes = writes.changes().collect();
+            return self
+                .write_changes(id, changes, ViewCheckpoint::default(), &row)
+                .map(|()| false);
         }
         let buffer = &self.shared.views.buffer;
-        let bytes =
-            buffer.add(id, Run::of(checkpoint.deletes, checkpoint.puts, added), checkpoint.row);
+        let bytes = buffer.add(id, Run::of(writes.deletes, writes.puts, writes.added), writes.row);
         if 2 * due_bytes <= bytes {
             return self.drain().map(|()| false);
         }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::{ViewCheckpoint, ViewStates};
+use super::{GroupWrites, ViewStates};
 
 /// The size from which an entry is large.
 const LARGE_ENTRY_BYTES: usize = 1 << 20;
@@ -22,10 +22,10 @@ const PAUSE: Duration = Duration::from_millis(10);
 const PAUSES_MAX: usize = 100;
 
 impl ViewStates {
-    /// Blocks for a while if a checkpoint has large entries, and compactions are behind.
-    pub fn pace_large_entries(&self, checkpoint: &ViewCheckpoint<'_>) {
-        let puts = checkpoint.puts.iter().map(|(key, value)| key.len() + value.len());
-        let largest = puts.chain(checkpoint.deletes.iter().map(Vec::len)).max().unwrap_or(0);
+    /// Blocks for a while if a write has large entries, and compactions are behind.
+    pub fn pace_large_entries(&self, writes: GroupWrites<'_>) {
+        let sizes = writes.changes().map(|(key, value)| key.len() + value.map_or(0, <[u8]>::len));
+        let largest = sizes.max().unwrap_or(0);
         let Some(limit) = files_max(largest, self.shared.options.state_memtable_bytes) else {
             return;
         };

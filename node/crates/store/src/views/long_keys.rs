@@ -23,7 +23,7 @@ const FLUSH_COPIES: usize = 8;
 
 impl ViewStates {
     /// Notes the long ones among written keys, and returns the memory that they add to a flush.
-    pub(super) fn note_long_keys<'a>(&self, keys: impl Iterator<Item = &'a Vec<u8>>) -> usize {
+    pub(super) fn note_long_keys<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> usize {
         let long = keys.filter(|key| LONG_KEY_BYTES <= key.len());
         long.map(|key| flush_bytes(&mut self.shared.views.long_key_heads.lock(), key)).sum()
     }

@@ -213,7 +213,7 @@ impl ViewImport {
             let expected = self.row_count;
             return Err(self.invalid(format!("row {} comes after {expected}", chunk.preceding)));
         }
-        let long_bytes = self.states.note_long_keys(chunk.rows.iter().map(|(key, _)| key));
+        let long_bytes = self.states.note_long_keys(chunk.rows.iter().map(|(key, _)| &key[..]));
         let mut batch = WriteBatch::default();
         for (key, value) in chunk.rows {
             if key <= self.last_key || self.row.is_some() {

@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
+use alluvium_core::arena::{ByteStrings, Entries};
 use alluvium_core::merging::Change;
 
 /// The effect of a change on its key.
@@ -66,9 +67,9 @@ impl Kind {
 
 impl Run {
     /// Sorts the changes of a write. `added` are the indexes of the puts whose keys are new.
-    pub fn of(deletes: &[Vec<u8>], puts: &[(Vec<u8>, Vec<u8>)], added: &[usize]) -> Run {
-        let deleted = deletes.iter().map(|key| (&key[..], &[][..], Kind::Delete));
-        let puts = puts.iter().map(|(key, value)| (&key[..], &value[..], Kind::Put));
+    pub fn of(deletes: &ByteStrings, puts: &Entries, added: &[usize]) -> Run {
+        let deleted = deletes.iter().map(|key| (key, &[][..], Kind::Delete));
+        let puts = puts.iter().map(|(key, value)| (key, value, Kind::Put));
         let mut changes = Vec::from_iter(deleted.chain(puts));
         for index in added {
             changes[deletes.len() + index].2 = Kind::Insert;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use alluvium_core::ids::{PartitionNumber, ViewId};
-use alluvium_store::{Store, ViewCheckpoint, ViewPartitionId, ViewStates};
+use alluvium_store::{GroupWrites, Store, ViewPartitionId, ViewStates};
 use proptest::prelude::*;
 
 use super::fixture::{copy_dir, options};
@@ -72,8 +72,8 @@ fn write(
         puts.push((vec![key], value));
     }
     model.row = Some(row.to_vec());
-    let checkpoint = ViewCheckpoint { row, puts: &puts, deletes: &deletes, ..Default::default() };
-    views.write_buffered(id(view), checkpoint, &added).unwrap();
+    let (puts, deletes) = (&puts.into_iter().collect(), &deletes.into_iter().collect());
+    views.write_buffered(id(view), GroupWrites { row, puts, deletes, added: &added }).unwrap();
 }
 
 fn collect(

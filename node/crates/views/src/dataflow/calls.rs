@@ -24,10 +24,10 @@
 //!
 //! The methods end in the [`States`] that folds and queries use, so all three agree.
 
-use std::collections::HashMap;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
+use ahash::AHashMap;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::compute::SortOptions;
 use arrow::datatypes::{Schema, SchemaRef};
@@ -130,7 +130,7 @@ impl<'a> GroupedRows<'a> {
         }
 
         // Number the keys in the order in which they first appear.
-        let mut slots_by_key = HashMap::new();
+        let mut slots_by_key = AHashMap::new();
         let mut first_rows = Vec::new();
         let mut slot_of = |row: usize| {
             *slots_by_key.entry(keys.get(row)).or_insert_with(|| {
@@ -484,7 +484,7 @@ impl Call {
             })?;
             outcome?;
             for key in forgotten {
-                space.replace(key, Copies::default());
+                space.replace(&key, Copies::default());
             }
         }
         self.aggregate(batch, states, context)

@@ -3,6 +3,7 @@
 //! A *candidate* has the join key of a changed row, and in a [band](super::band) join overlaps its
 //! span. The candidates are read in stored order, so a read that ends early can go on from a key.
 
+use std::borrow::Cow;
 use std::ops::{ControlFlow, Range};
 
 use super::band::{NO_SPAN, SPAN_BYTES, Span, Spans, Verdict, Wanted};
@@ -85,13 +86,14 @@ impl ChangedRows {
     }
 
     /// Returns the rows that are stored, each with the key of its entry.
-    pub fn entry_keys(&self) -> impl Iterator<Item = (usize, Vec<u8>)> {
+    pub fn entry_keys(&self) -> impl Iterator<Item = (usize, Cow<'_, [u8]>)> {
         self.stored_rows().into_iter().map(|row| {
             let encoded = self.sorted.bytes(row);
-            match self.spans {
-                Some(_) => (row, banded_key(encoded, self.keys.get(row).len(), self.span(row))),
-                None => (row, encoded.to_vec()),
-            }
+            let key = match self.spans {
+                Some(_) => banded_key(encoded, self.keys.get(row).len(), self.span(row)).into(),
+                None => encoded.into(),
+            };
+            (row, key)
         })
     }
 

@@ -137,14 +137,14 @@ fn update(
 
     // Replace the entries of the block.
     for key in block.gone {
-        space.replace(key, Copies::default());
+        space.replace(&key, Copies::default());
     }
     for (row, count) in new.iter().zip(&counts) {
-        space.insert(key(level, row), Copies::of(*count));
+        space.insert(&key(level, row), Copies::of(*count));
     }
     match block.end {
-        Some(end) => space.replace(end, Copies::of(counts[new.len()])),
-        None => space.insert(vec![level, REST], Copies::of(counts[new.len()])),
+        Some(end) => space.replace(&end, Copies::of(counts[new.len()])),
+        None => space.insert(&[level, REST], Copies::of(counts[new.len()])),
     }
     Ok(())
 }

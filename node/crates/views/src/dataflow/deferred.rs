@@ -57,7 +57,7 @@ impl<'a> Deferred<'a> {
     pub fn add(&mut self, input: usize, changes: &SortedChanges) {
         for (row, weight) in changes.changes.weights.iter().enumerate() {
             let phase = FIRST_PHASE + 2 * input as u8 + u8::from(0 < *weight);
-            self.space.insert(key(phase, changes.bytes(row)), Copies::of(*weight));
+            self.space.insert(&key(phase, changes.bytes(row)), Copies::of(*weight));
         }
     }
 
@@ -85,14 +85,14 @@ impl<'a> Deferred<'a> {
     pub fn set_note(&mut self, batch: &Batch, row: usize, note: i64) {
         let (encoded, copies) = &batch.rows[row];
         if copies.note != note {
-            self.space.replace(key(batch.phase, encoded), Copies { note, ..*copies });
+            self.space.replace(&key(batch.phase, encoded), Copies { note, ..*copies });
         }
     }
 
     /// Removes the first `count` rows of a batch, which are finished.
     pub fn remove(&mut self, batch: &Batch, count: usize) {
         for (encoded, _) in &batch.rows[..count] {
-            self.space.replace(key(batch.phase, encoded), Copies::default());
+            self.space.replace(&key(batch.phase, encoded), Copies::default());
         }
     }
 
@@ -105,7 +105,7 @@ impl<'a> Deferred<'a> {
     pub fn set_position(&mut self, position: Option<Vec<u8>>) -> Result<(), StorageError> {
         let known = self.position()?;
         if known != position {
-            self.space.set(POSITION_KEY.into(), known.as_ref().map(Vec::len), position);
+            self.space.set(&POSITION_KEY, known.as_ref().map(Vec::len), position.as_deref());
         }
         Ok(())
     }

@@ -202,9 +202,9 @@ impl Eraser {
         let sources = graph.nodes.iter().filter(|it| matches!(it.operator, Operator::Source(_)));
         let events = sources.map(|source| RecordBatch::new_empty(Arc::clone(&source.schema)));
         let revision = Revision { graph, eraser: self, found, is_restoring: cursor.is_restoring };
-        let mut stepped = revision.step(&Vec::from_iter(events), stored, progress, limits)?;
-        writes.puts.append(&mut stepped.puts);
-        writes.deletes.append(&mut stepped.deletes);
+        let stepped = revision.step(&Vec::from_iter(events), stored, progress, limits)?;
+        writes.puts.append(stepped.puts);
+        writes.deletes.append(stepped.deletes);
         Ok(writes)
     }
 
@@ -271,7 +271,7 @@ impl<'a> Slice<'a> {
             Task::Regroup(regrouping) => self.regroup(regrouping),
             Task::ClearTally(node) => {
                 let mut tally = space_of(self.graph, task, self.stored);
-                self.entries.drain(..).for_each(|(key, _)| tally.replace(key, Copies::default()));
+                self.entries.drain(..).for_each(|(key, _)| tally.replace(&key, Copies::default()));
                 self.finish(*node, vec![tally]);
                 Ok(Found::Nothing)
             }
@@ -514,7 +514,7 @@ pub fn finish_erasure(
     let mut reasons = Space::new(stored, OUTPUT_NODE, QUARANTINE_PART);
     let mut bytes_left = usize::MAX;
     free(&mut reasons, &[], &mut bytes_left)?;
-    reasons.insert(ERASED_REASON.into(), Copies::of(progress.quarantined));
+    reasons.insert(ERASED_REASON.as_bytes(), Copies::of(progress.quarantined));
     let mut marks = Space::new(stored, OUTPUT_NODE, MARKS_PART);
     free(&mut marks, &[], &mut bytes_left)?;
 
@@ -729,7 +729,7 @@ pub(super) fn remove_groups<'a>(
         if !is_complete {
             return Ok((spaces, count));
         }
-        spaces[0].set(key.clone(), Some(value.len()), None);
+        spaces[0].set(key, Some(value.len()), None);
     }
     Ok((spaces, entries.len()))
 }

@@ -142,7 +142,7 @@ impl Regrouping {
             |rows: &[u32]| Vec::from_iter(rows.iter().map(|it| entries[*it as usize].clone()));
         let found = take(&blanked.changed);
         for (key, value) in &found {
-            spaces[usize::from(self.part())].set(key.clone(), Some(value.len()), None);
+            spaces[usize::from(self.part())].set(key, Some(value.len()), None);
         }
         let groups = if self.call.is_none() { &found[..] } else { &[] };
         let (retractions, quarantined) = group.retractions(groups)?;

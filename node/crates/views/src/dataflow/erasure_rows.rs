@@ -116,7 +116,7 @@ impl Keys {
             let erased =
                 (0..copies).find(|it| !self.hashes.contains(&of_copy(*it))).unwrap_or(copies);
             if 0 < erased && marks.get(&[&of_copy(0)])?[0].is_none() {
-                marks.insert(of_copy(0).to_vec(), Copies::of(1));
+                marks.insert(&of_copy(0), Copies::of(1));
                 rows.push(index as u32);
                 weights.push(-erased);
             }

@@ -184,6 +184,6 @@ fn read(
 
 fn remove(space: &mut Space<'_>, entries: Vec<Entry>) {
     for (key, value) in entries {
-        space.set(key, Some(value.len()), None);
+        space.set(&key, Some(value.len()), None);
     }
 }

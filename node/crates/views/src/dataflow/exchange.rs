@@ -148,7 +148,7 @@ impl Stages {
                 position.send(exchange.stage, receiver, &block, writes);
             }
         }
-        Ok(writes.puts[first..].iter().map(|(_, block)| block.len()).sum())
+        Ok((first..writes.puts.len()).map(|index| writes.puts.at(index).1.len()).sum())
     }
 
     /// Takes the input of a step from the inbox: up to `rows_max` rows, and about `bytes_max`. Also

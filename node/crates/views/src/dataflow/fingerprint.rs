@@ -54,7 +54,7 @@ impl StoredFingerprint {
 impl Writes {
     /// Adds the write that gives the state a fingerprint.
     pub fn put_fingerprint(&mut self, fingerprint: u64) {
-        self.puts.push(entry(fingerprint));
+        self.puts.extend([entry(fingerprint)]);
     }
 }
 

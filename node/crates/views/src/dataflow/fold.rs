@@ -132,15 +132,15 @@ impl Fold {
     ) -> Result<(Writes, Option<Offset>), StepError> {
         let mut space = Space::new(stored, node, 0);
         for (key, value) in chunk.groups {
-            space.set(key_of(partition.0, GROUP, &key), None, Some(value));
+            space.set(&key_of(partition.0, GROUP, &key), None, Some(&value));
         }
         for value in chunk.values {
-            space.set(key_of(partition.0, VALUE, &value), None, Some(Vec::new()));
+            space.set(&key_of(partition.0, VALUE, &value), None, Some(&[]));
         }
         let mut next = None;
         if let Some(row) = chunk.row {
             next = Some(self.open(Some(&row))?.progress().next);
-            space.set(key_of(partition.0, ROW, &[]), None, Some(row));
+            space.set(&key_of(partition.0, ROW, &[]), None, Some(&row));
         }
         let mut writes = Writes::default();
         space.finish(&mut writes, usage);
@@ -220,7 +220,7 @@ impl Fold {
             sweep = None;
         }
         let remains = sweep.is_some();
-        cursor.set(Vec::new(), known.map(|known| known.len()), sweep);
+        cursor.set(&[], known.map(|known| known.len()), sweep.as_deref());
         links.omitted_events = states.iter().map(|it| it.progress().counts.quarantined).sum();
         Ok((self.pass_on(keys, &merged, passed)?, remains))
     }
@@ -336,7 +336,7 @@ impl Fold {
                 rows.extend(row.map(Vec::as_slice));
                 weights.extend(row.map(|_| weight));
             }
-            passed.set(key, before.as_ref().map(Vec::len), after.cloned());
+            passed.set(&key, before.as_ref().map(Vec::len), after.map(Vec::as_slice));
         }
         Ok(Changes { rows: self.output.decode(rows)?, weights })
     }
@@ -410,7 +410,7 @@ fn store(checkpoint: Checkpoint, partition: u32, folded: &mut Space<'_>) -> Resu
 
     let known = folded.get(&Vec::from_iter(entries.keys().map(Vec::as_slice)))?;
     for ((key, value), known) in entries.into_iter().zip(known) {
-        folded.set(key, known.map(|known| known.len()), value);
+        folded.set(&key, known.map(|known| known.len()), value.as_deref());
     }
     Ok(())
 }

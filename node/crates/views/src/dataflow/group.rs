@@ -19,6 +19,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use alluvium_core::arena::ByteStrings;
 use arrow::array::{ArrayRef, AsArray, BinaryArray, RecordBatch};
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use arrow::error::ArrowError;
@@ -239,7 +240,7 @@ impl Group {
 
         // Compute the new row of each group, and compare it with the old one.
         let after = self.reports(&grouped, &results);
-        let mut rows = Vec::new();
+        let mut rows = ByteStrings::default();
         let mut weights = Vec::new();
         let mut written = Vec::with_capacity(entries.len());
         for (slot, after) in after.into_iter().enumerate() {
@@ -254,7 +255,7 @@ impl Group {
                     match report {
                         Report::Absent => {}
                         Report::Row(rest) => {
-                            rows.push([key, rest].concat());
+                            rows.push_joined(&[key, rest]);
                             weights.push(weight);
                         }
                         Report::Quarantined(reason) => context.quarantine(reason, weight),
@@ -263,11 +264,15 @@ impl Group {
             }
 
             // The count and the states may have changed even if the report has not.
-            let entry = exists.then(|| encode(counts[slot], &after, &new_states[slot]));
-            written.push((key.to_vec(), entries[slot].as_ref().map(Vec::len), entry));
+            written.push((key, slot, exists.then_some(after)));
         }
-        groups.set_all(written.into_iter());
-        Ok(Changes { rows: self.output.decode(rows.iter().map(Vec::as_slice))?, weights })
+        written.sort_unstable_by_key(|(key, ..)| *key);
+        let mut entry = Vec::new();
+        for (key, slot, report) in written {
+            let value = report.map(|it| encode(counts[slot], &it, &new_states[slot], &mut entry));
+            groups.set(key, entries[slot].as_ref().map(Vec::len), value);
+        }
+        Ok(Changes { rows: self.output.decode(rows.iter())?, weights })
     }
 
     /// Computes the row of each group from the states of its calls.
@@ -306,14 +311,19 @@ impl Group {
     }
 }
 
-/// Encodes a group's entry.
-fn encode(count: i64, report: &Report, states: &[u8]) -> Vec<u8> {
+/// Encodes a group's entry into a buffer, in place of its contents.
+fn encode<'a>(count: i64, report: &Report, states: &[u8], entry: &'a mut Vec<u8>) -> &'a [u8] {
     let (kind, bytes) = match report {
         Report::Absent => (0, &[][..]),
         Report::Row(rest) => (1, &rest[..]),
         Report::Quarantined(reason) => (2, reason.as_bytes()),
     };
-    [&count.to_le_bytes()[..], &[kind], &(bytes.len() as u32).to_le_bytes(), bytes, states].concat()
+    let length = (bytes.len() as u32).to_le_bytes();
+    entry.clear();
+    for part in [&count.to_le_bytes()[..], &[kind], &length, bytes, states] {
+        entry.extend_from_slice(part);
+    }
+    entry
 }
 
 /// Returns the inline states of a group's entry.

@@ -153,7 +153,7 @@ fn remove(
     let mut space = Space::below(stored, prefix(id));
     let slice = Slice::read(&space, first, bytes_max)?;
     for (key, value) in slice.entries {
-        space.set(key, Some(value.len()), None);
+        space.set(&key, Some(value.len()), None);
     }
     space.finish(writes, usage);
     Ok(slice.next)

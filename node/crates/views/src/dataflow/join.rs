@@ -598,7 +598,7 @@ fn update_degrees(
             changes.push(UnpairedChange { row, weight: stored.count, has_match });
         }
         let copies = Copies { count: stored.count, note: degree };
-        space.replace(stored.into_entry_key(), copies);
+        space.replace(&stored.into_entry_key(), copies);
     }
     changes
 }

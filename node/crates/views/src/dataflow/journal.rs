@@ -84,7 +84,7 @@ impl Journal {
     ) -> Result<(), StepError> {
         for entry in output.entries_of(changes, self.end.token, token)? {
             self.bytes += entry.len() as u64;
-            writes.puts.push((key_of(self.end.number), entry));
+            writes.puts.push(&key_of(self.end.number), &entry);
             self.end = Place { number: self.end.number + 1, token };
         }
         Ok(())
@@ -121,7 +121,7 @@ impl Journal {
         let end = end.min(self.start + TRIMMED_MAX as u64).clamp(self.start, self.end.number);
         stored.scan(&key_of(self.start), Some(&key_of(end)), &mut |key, entry| {
             self.bytes = self.bytes.saturating_sub(entry.len() as u64);
-            writes.deletes.push(key.to_vec());
+            writes.deletes.push(key);
             ControlFlow::Continue(())
         })?;
         self.start = end;

@@ -336,6 +336,6 @@ fn take(key: &[u8], value: &[u8], entries: &mut Taken, bytes_left: &mut usize) -
 
 fn remove(space: &mut Space<'_>, entries: Taken) {
     for (key, value_bytes) in entries {
-        space.set(key, Some(value_bytes), None);
+        space.set(&key, Some(value_bytes), None);
     }
 }

@@ -117,7 +117,7 @@ pub fn delete_sent(stored: &dyn Stored, rounds: Range<u64>) -> Result<Writes, St
     let [start, end] = [rounds.start, rounds.end].map(|round| outbox_key(round, 0, 0, 0));
     let mut writes = Writes::default();
     stored.scan(&start, Some(&end), &mut |key, _| {
-        writes.deletes.push(key.to_vec());
+        writes.deletes.push(key);
         ControlFlow::Continue(())
     })?;
     Ok(writes)
@@ -126,13 +126,13 @@ pub fn delete_sent(stored: &dyn Stored, rounds: Range<u64>) -> Result<Writes, St
 impl RoundPosition {
     /// Adds a block to the outbox of the round that is under way.
     pub fn send(&mut self, stage: u16, receiver: u32, block: &Block<'_>, writes: &mut Writes) {
-        writes.puts.push((outbox_key(self.round + 1, stage, receiver, self.sent), block.encode()));
+        writes.puts.push(&outbox_key(self.round + 1, stage, receiver, self.sent), &block.encode());
         self.sent += 1;
     }
 
     /// Adds an encoded block to the inbox.
     pub fn receive(&mut self, block: Vec<u8>, writes: &mut Writes) {
-        writes.puts.push((inbox_key(self.inbox.end), block));
+        writes.puts.push(&inbox_key(self.inbox.end), &block);
         self.inbox.end += 1;
     }
 
@@ -294,7 +294,7 @@ mod tests {
             assert_eq!(Block::decode(&bytes), Ok(block));
         }
         let key = [0xffef_u16, 0, 0, 0, 0, 9, 2, 0, 6, 0, 0, 0, 1].map(u16::to_be_bytes).concat();
-        assert_eq!(writes.puts[1].0, key);
+        assert_eq!(writes.puts.at(1).0, key);
 
         let bytes = [[7, 8, 0, 3, 0, 0, 0, 0].map(word).concat(), vec![0; 110]].concat();
         let mut writer = Writer::new();

@@ -92,7 +92,7 @@ fn whole_value(key: &[u8], mut values: impl Iterator<Item = Vec<u8>>) -> Option<
     if !key.starts_with(&OUTPUT_NODE.to_be_bytes()) {
         return values.next();
     }
-    Copies::of(values.map(|value| Copies::decode(&value).count).sum()).encode()
+    Copies::of(values.map(|value| Copies::decode(&value).count).sum()).encode().map(Vec::from)
 }
 
 impl Stored for Merged {

@@ -110,6 +110,7 @@ mod output;
 mod ownership;
 mod packs;
 mod pass;
+mod pending;
 mod progress;
 mod purge;
 mod reach;

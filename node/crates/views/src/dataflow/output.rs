@@ -318,7 +318,7 @@ impl Output {
     ) -> Result<Changes, StepError> {
         let sorted = self.codec.consolidate(changes)?;
         let entries = sorted.changes.weights.iter().enumerate();
-        let entries = entries.map(|(row, count)| (sorted.bytes(row).into(), Copies::of(*count)));
+        let entries = entries.map(|(row, count)| (sorted.bytes(row), Copies::of(*count)));
         space.add(entries.collect())?;
         Ok(sorted.changes)
     }

@@ -132,7 +132,7 @@ impl Graph {
                 let mut bytes_left = usize::MAX;
                 free(&mut space, &[], &mut bytes_left)?;
                 for (reason, rows) in reasons {
-                    space.insert(reason.into(), Copies::of(rows));
+                    space.insert(reason.as_bytes(), Copies::of(rows));
                 }
                 space.finish(&mut writes, &mut progress.usage[self.nodes.len()]);
                 progress.quarantined = quarantined;
@@ -157,7 +157,7 @@ impl Graph {
         let known = space.get(&keys)?;
         if (node, part) != (OUTPUT_NODE, ROWS_PART) {
             for ((key, known), (_, value)) in keys.iter().zip(known).zip(entries) {
-                space.set(key.to_vec(), known.map(|known| known.len()), value.map(<[u8]>::to_vec));
+                space.set(key, known.map(|known| known.len()), *value);
             }
             space.finish(writes, progress.usage.get_mut(usize::from(node)).ok_or_else(unexpected)?);
             return Ok(());

@@ -6,6 +6,8 @@
 
 use std::ops::{ControlFlow, Range};
 
+use alluvium_core::arena::{Arena, Span};
+
 use super::footprint::Footprint;
 use super::state::{Copies, CopiesUpdate, Cursor, StorageError};
 use super::window::{Bound, Change, Functions, Rank, Window};
@@ -21,10 +23,12 @@ pub(super) struct Pass<'a> {
     /// The memory that the shown rows of the current partition will take.
     pub footprint: Footprint,
     bytes_max: usize,
+    /// The keys of `updates` and `unvisited`.
+    keys: Arena,
     /// The visited entries that change.
-    pub updates: Vec<CopiesUpdate>,
+    updates: Vec<CopiesUpdate<Span>>,
     /// The changes that lie beyond the bound, whose entries were not read.
-    pub unvisited: Vec<(Vec<u8>, Copies)>,
+    unvisited: Vec<(Span, Copies)>,
 }
 
 /// The shown rows of one version of a partition, encoded.
@@ -60,6 +64,7 @@ impl<'a> Pass<'a> {
             shown: Default::default(),
             footprint: Footprint::default(),
             bytes_max: 0,
+            keys: Arena::default(),
             updates: Vec::new(),
             unvisited: Vec::new(),
         }
@@ -105,9 +110,26 @@ impl<'a> Pass<'a> {
         }
 
         // Get ready for the next partition.
-        self.unvisited.extend(changes.map(|change| (change.row.to_vec(), change.copies)));
-        self.positions = Default::default();
+        self.unvisited.extend(changes.map(|change| (self.keys.add(&[change.row]), change.copies)));
+        for position in &mut self.positions {
+            *position =
+                Position { peers: std::mem::take(&mut position.peers), ..Position::default() };
+        }
         Ok(true)
+    }
+
+    /// Returns the visited entries that change.
+    pub fn updates(&self) -> impl Iterator<Item = CopiesUpdate<&[u8]>> {
+        self.updates.iter().map(|&CopiesUpdate { key, old_count, copies }| CopiesUpdate {
+            key: self.keys.get(key),
+            old_count,
+            copies,
+        })
+    }
+
+    /// Returns the changes whose entries were not read.
+    pub fn unvisited(&self) -> Vec<(&[u8], Copies)> {
+        self.unvisited.iter().map(|(key, copies)| (self.keys.get(*key), *copies)).collect()
     }
 
     /// Passes a row that has `old_count` copies in the old version, and `copies` in the new one.
@@ -127,7 +149,7 @@ impl<'a> Pass<'a> {
             copies.count = 0;
         }
         if copies.count != old_count {
-            self.updates.push(CopiesUpdate { key: row.to_vec(), old_count, copies });
+            self.updates.push(CopiesUpdate { key: self.keys.add(&[row]), old_count, copies });
         }
 
         // A row with the same copies and ranks in both versions would cancel, so leave it out.

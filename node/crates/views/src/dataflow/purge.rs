@@ -106,7 +106,7 @@ impl Purge {
 
         let mut space = self.space(graph, stored);
         for (key, value) in entries {
-            space.set(key.clone(), Some(value.len()), None);
+            space.set(key, Some(value.len()), None);
         }
         space.finish(&mut writes, &mut progress.usage[self.node]);
 

@@ -71,7 +71,7 @@ pub fn trim_replaced(
             kept = offset_in(key);
             return ControlFlow::Break(());
         }
-        writes.deletes.push(key.to_vec());
+        writes.deletes.push(key);
         ControlFlow::Continue(())
     })?;
     Ok(kept)
@@ -101,7 +101,7 @@ pub fn delete_entries(
         ControlFlow::Continue(())
     })?;
     for (key, bytes) in found {
-        space.set(key, Some(bytes), None);
+        space.set(&key, Some(bytes), None);
     }
     space.finish(writes, usage);
     Ok(next)

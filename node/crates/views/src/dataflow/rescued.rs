@@ -95,10 +95,10 @@ impl Rescued {
                 // A conditional event without effect has replaced the same row as the next one.
                 puts.sort_unstable();
                 puts.dedup();
-                write(&Writes { puts, ..Writes::default() })?;
+                write(&Writes { puts: puts.into_iter().collect(), ..Writes::default() })?;
             }
         }
-        let puts = vec![(self.header.clone(), header_of(progress.fingerprint))];
+        let puts = [(&self.header, header_of(progress.fingerprint))].into_iter().collect();
         write(&Writes { puts, ..Writes::default() })
     }
 
@@ -161,7 +161,7 @@ impl Upsert {
         self.narrow(table, rows.iter_mut().map(|(_, entry)| entry).collect())?;
         let mut space = Space::new(stored, node, 0);
         for (key, entry) in rows {
-            space.set(key, None, Some(entry));
+            space.set(&key, None, Some(&entry));
         }
         let mut writes = Writes::default();
         space.finish(&mut writes, usage);

@@ -56,7 +56,7 @@ impl ResultLog {
             let key = key_of(self.end);
             usage.add(key.len() + entry.len());
             bytes += entry.len();
-            writes.puts.push((key, entry));
+            writes.puts.push(&key, &entry);
             self.end += 1;
         }
         Ok(bytes)
@@ -79,7 +79,7 @@ impl ResultLog {
             }
             bytes += entry.len();
             usage.remove(key.len() + entry.len());
-            writes.deletes.push(key);
+            writes.deletes.push(&key);
             self.start += 1;
         }
         let mut rows = Space::new(stored, OUTPUT_NODE, ROWS_PART);

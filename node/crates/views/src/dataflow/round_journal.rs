@@ -60,7 +60,7 @@ impl RoundJournal {
         let mut writes = Writes::default();
         stored.scan(&range.start, Some(&range.end), &mut |key, entry| {
             self.bytes = self.bytes.saturating_sub(entry.len() as u64);
-            writes.deletes.push(key.to_vec());
+            writes.deletes.push(key);
             ControlFlow::Continue(())
         })?;
         self.trimmed = end;
@@ -97,7 +97,7 @@ impl RoundPosition {
         let Some(journal) = &mut self.journal else { return Ok(()) };
         for entry in output.entries_of(changes, 0, 0)? {
             journal.bytes += entry.len() as u64;
-            writes.puts.push((key_of(self.round + 1, self.sent), entry));
+            writes.puts.push(&key_of(self.round + 1, self.sent), &entry);
             self.sent += 1;
         }
         Ok(())

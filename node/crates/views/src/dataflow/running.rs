@@ -134,7 +134,7 @@ impl RunningTotals {
 
         spaces[0].update(effects.rows.into_iter());
         for (key, bytes) in effects.outdated {
-            spaces[1].set(key, Some(bytes), None);
+            spaces[1].set(&key, Some(bytes), None);
         }
         if context.writes_new_forms() {
             for subtotal in effects.subtotals {
@@ -165,7 +165,7 @@ impl RunningTotals {
         subtotal: Subtotal,
         space: &mut Space<'_>,
     ) -> Result<(), ArrowError> {
-        space.set(subtotal.key, None, Some(self.encode(subtotal.state)?));
+        space.set(&subtotal.key, None, Some(&self.encode(subtotal.state)?));
         Ok(())
     }
 
@@ -219,7 +219,9 @@ impl RunningTotals {
             effects.outdated.push((key.to_vec(), value.len()));
             ControlFlow::Continue(())
         })?;
-        effects.rows.extend(pass.updates);
+        effects.rows.extend(pass.updates().map(|CopiesUpdate { key, old_count, copies }| {
+            CopiesUpdate { key: key.to_vec(), old_count, copies }
+        }));
         Ok(true)
     }
 

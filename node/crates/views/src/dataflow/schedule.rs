@@ -87,7 +87,7 @@ impl<'a> Schedule<'a> {
     }
 
     pub fn remove(&mut self, due: Due) {
-        self.space.replace(due.key, Copies::default());
+        self.space.replace(&due.key, Copies::default());
     }
 
     /// See [`Space::finish`]. `usage` has that of every node.

@@ -6,18 +6,19 @@
 //! A space reads its own writes, but never changes the store. [`Space::finish`] hands the writes
 //! over, so a step that fails leaves the state as it was.
 
-use std::collections::BTreeMap;
+use std::cmp::Ordering;
 use std::fmt::Debug;
 use std::ops::ControlFlow;
 
+use alluvium_core::arena::{ByteStrings, Entries};
+use alluvium_core::merging::merge;
+
 use super::context::StepError;
+use super::pending::{Pending, PendingWrite};
 use super::progress::Usage;
 
 /// The memory that an entry takes beyond its key and value.
 pub(super) const ENTRY_OVERHEAD: usize = 96;
-
-/// New writes are merged with up to this many times as many earlier ones, and else inserted.
-const MERGED_RATIO_MAX: usize = 4;
 
 /// A callback that receives a key and its value, and decides whether the scan continues.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a;
@@ -78,9 +79,9 @@ pub struct StorageError(pub String);
 #[derive(Debug, Default)]
 pub struct Writes {
     /// New or changed entries.
-    pub puts: Vec<(Vec<u8>, Vec<u8>)>,
+    pub puts: Entries,
     /// The keys of removed entries.
-    pub deletes: Vec<Vec<u8>>,
+    pub deletes: ByteStrings,
     /// The indexes of some `puts` whose keys are not stored. If such an entry is soon removed, a
     /// store can forget both changes.
     pub added: Vec<usize>,
@@ -99,8 +100,8 @@ pub(super) struct Copies {
 }
 
 /// A new value for an entry of [`Copies`] whose count is already known.
-pub(super) struct CopiesUpdate {
-    pub key: Vec<u8>,
+pub(super) struct CopiesUpdate<Key = Vec<u8>> {
+    pub key: Key,
     /// Zero if the entry does not exist.
     pub old_count: i64,
     pub copies: Copies,
@@ -121,8 +122,11 @@ impl Copies {
     }
 
     /// Returns the value to store. A row without copies has no entry.
-    pub fn encode(self) -> Option<Vec<u8>> {
-        (self.count != 0).then(|| [self.count.to_le_bytes(), self.note.to_le_bytes()].concat())
+    pub fn encode(self) -> Option<[u8; Copies::BYTES]> {
+        let mut value = [0; Copies::BYTES];
+        value[..8].copy_from_slice(&self.count.to_le_bytes());
+        value[8..].copy_from_slice(&self.note.to_le_bytes());
+        (self.count != 0).then_some(value)
     }
 }
 
@@ -130,21 +134,13 @@ impl Copies {
 pub(super) struct Space<'a> {
     prefix: Vec<u8>,
     stored: &'a dyn Stored,
-    pending: BTreeMap<Vec<u8>, PendingWrite>,
+    pending: Pending,
 }
 
 /// Scans a [`Space`] by ascending prefixes.
 pub(super) struct Cursor<'a> {
     space: &'a Space<'a>,
     stored: Box<Scan<'a>>,
-}
-
-/// The last write of a step to one key.
-struct PendingWrite {
-    /// The length of the stored value, if there is one.
-    stored_bytes: Option<usize>,
-    /// The new value, or `None` to remove the entry.
-    value: Option<Vec<u8>>,
 }
 
 /// Returns the prefix of the keys of a space.
@@ -154,14 +150,18 @@ pub(super) fn prefix_of(node: u16, part: u16) -> Vec<u8> {
 
 /// Returns the first key after all that begin with `prefix`, if there is one.
 pub(super) fn after(prefix: &[u8]) -> Option<Vec<u8>> {
-    into_after(prefix.to_vec())
+    let mut key = prefix.to_vec();
+    let length = increment(&mut key)?;
+    key.truncate(length);
+    Some(key)
 }
 
-fn into_after(mut prefix: Vec<u8>) -> Option<Vec<u8>> {
+/// Makes a prefix begin with its [`after`], and returns the length of that.
+fn increment(prefix: &mut [u8]) -> Option<usize> {
     // Drop the trailing bytes that cannot be incremented, and increment the last that can.
-    prefix.truncate(prefix.iter().rposition(|byte| *byte != u8::MAX)? + 1);
-    *prefix.last_mut()? += 1;
-    Some(prefix)
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    prefix[last] += 1;
+    Some(last + 1)
 }
 
 /// Returns the shortest prefix of `key` that sorts after `lower`. As a bound between two adjacent
@@ -178,7 +178,7 @@ impl<'a> Space<'a> {
 
     /// Returns the space of the keys that begin with `prefix`.
     pub fn below(stored: &'a dyn Stored, prefix: Vec<u8>) -> Space<'a> {
-        Space { prefix, stored, pending: BTreeMap::new() }
+        Space { prefix, stored, pending: Pending::default() }
     }
 
     /// Returns the same space without the writes of this step.
@@ -200,63 +200,45 @@ impl<'a> Space<'a> {
         let mut values = self.stored.get(&Vec::from_iter(whole))?;
 
         // A pending write hides the stored value.
-        for (key, value) in keys.iter().zip(&mut values) {
-            if let Some(pending) = self.pending.get(*key) {
-                value.clone_from(&pending.value);
+        for (key, value) in keys.iter().zip(&mut values).take_while(|_| self.has_writes()) {
+            if let Some(pending) = self.pending.get(key) {
+                *value = pending.value.map(<[u8]>::to_vec);
             }
         }
         Ok(values)
     }
 
     /// Replaces or removes an entry whose value has `known_bytes`, or which does not exist.
-    pub fn set(&mut self, key: Vec<u8>, known_bytes: Option<usize>, value: Option<Vec<u8>>) {
-        // Only the first write to a key knows the stored length. A later one has seen the pending
-        // value, so its `known_bytes` is ignored.
-        let unchanged = PendingWrite { stored_bytes: known_bytes, value: None };
-        self.pending.entry(key).or_insert(unchanged).value = value;
-    }
-
-    /// Like [`Space::set`], for distinct keys.
-    pub fn set_all(
-        &mut self,
-        entries: impl Iterator<Item = (Vec<u8>, Option<usize>, Option<Vec<u8>>)>,
-    ) {
-        let writes =
-            entries.map(|(key, stored_bytes, value)| (key, PendingWrite { stored_bytes, value }));
-        let mut writes = Vec::from_iter(writes);
-        // A map is built from sorted keys, and merged with another, without a search for each.
-        if self.pending.len() <= writes.len() * MERGED_RATIO_MAX {
-            writes.iter_mut().for_each(|(key, write)| {
-                if let Some(earlier) = self.pending.get(key) {
-                    write.stored_bytes = earlier.stored_bytes;
-                }
-            });
-            self.pending.append(&mut BTreeMap::from_iter(writes));
-        } else {
-            writes.into_iter().for_each(|(key, it)| self.set(key, it.stored_bytes, it.value));
-        }
+    /// Ascending keys are written fastest.
+    pub fn set(&mut self, key: &[u8], known_bytes: Option<usize>, value: Option<&[u8]>) {
+        self.pending.set(PendingWrite { key, stored_bytes: known_bytes, value });
     }
 
     /// Replaces an entry of [`Copies`] that exists. A count of zero removes it.
-    pub fn replace(&mut self, key: Vec<u8>, copies: Copies) {
-        self.set(key, Some(Copies::BYTES), copies.encode());
+    pub fn replace(&mut self, key: &[u8], copies: Copies) {
+        self.set_copies(key, true, copies);
     }
 
     /// Adds an entry of [`Copies`] that does not exist, unless its count is zero.
-    pub fn insert(&mut self, key: Vec<u8>, copies: Copies) {
-        self.set(key, None, copies.encode());
+    pub fn insert(&mut self, key: &[u8], copies: Copies) {
+        self.set_copies(key, false, copies);
+    }
+
+    fn set_copies(&mut self, key: &[u8], exists: bool, copies: Copies) {
+        let value = copies.encode();
+        self.set(key, exists.then_some(Copies::BYTES), value.as_ref().map(|value| &value[..]));
     }
 
     /// Replaces the [`Copies`] of distinct keys without reading them.
-    pub fn update(&mut self, updates: impl Iterator<Item = CopiesUpdate>) {
-        self.set_all(updates.map(|CopiesUpdate { key, old_count, copies }| {
-            (key, (old_count != 0).then_some(Copies::BYTES), copies.encode())
-        }));
+    pub fn update(&mut self, updates: impl Iterator<Item = CopiesUpdate<impl AsRef<[u8]>>>) {
+        for CopiesUpdate { key, old_count, copies } in updates {
+            self.set_copies(key.as_ref(), old_count != 0, copies);
+        }
     }
 
     /// Adds to the counts of distinct keys and replaces their notes. Returns the former counts.
-    pub fn add(&mut self, changes: Vec<(Vec<u8>, Copies)>) -> Result<Vec<i64>, StepError> {
-        let known = self.get(&changes.iter().map(|(key, _)| key.as_slice()).collect::<Vec<_>>())?;
+    pub fn add(&mut self, changes: Vec<(impl AsRef<[u8]>, Copies)>) -> Result<Vec<i64>, StepError> {
+        let known = self.get(&Vec::from_iter(changes.iter().map(|(key, _)| key.as_ref())))?;
         let count = |value: &Option<Vec<u8>>| {
             value.as_deref().map_or(0, |bytes| Copies::decode(bytes).count)
         };
@@ -344,58 +326,42 @@ impl<'a> Space<'a> {
         first: &[u8],
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
-        let from = (std::ops::Bound::Included(first), std::ops::Bound::Unbounded);
-        let pending = self.pending.range::<[u8], _>(from);
-        let mut pending = pending.take_while(|(key, _)| key.starts_with(prefix)).peekable();
+        let pending = self.pending.starting_at(first).map(|write| (write.key, write.value));
+        let pending = pending.take_while(|(key, _)| key.starts_with(prefix));
 
-        // Before each stored entry, visit the pending values up to its key. A write to the key
-        // itself replaces or removes the entry.
-        let mut merge = |key: &[u8], value: &[u8]| {
-            while let Some((found, write)) = pending.next_if(|(found, _)| found.as_slice() <= key) {
-                write.value.iter().try_for_each(|value| visit(found, value))?;
-                if found == key {
-                    return ControlFlow::Continue(());
-                }
-            }
-            visit(key, value)
-        };
-
-        // Scan the store, whose keys also have the prefix of the space.
-        let start = [&self.prefix[..], first].concat();
-        let end = into_after([&self.prefix[..], prefix].concat());
-        let mut flow = ControlFlow::Continue(());
-        stored(&start, end.as_deref(), &mut |key, value| {
-            flow = merge(&key[self.prefix.len()..], value);
-            flow
-        })?;
-
-        // Visit the pending values after the last stored entry.
-        if flow.is_continue() {
-            let mut rest = pending.filter_map(|(key, write)| Some((key, write.value.as_ref()?)));
-            let _ended_early = rest.try_for_each(|(key, value)| visit(key, value));
+        // The keys of the store also have the prefix of the space. Both bounds share one buffer.
+        let mut bounds = Vec::with_capacity(2 * self.prefix.len() + first.len() + prefix.len());
+        for part in [&self.prefix[..], first, &self.prefix[..], prefix] {
+            bounds.extend_from_slice(part);
         }
-        Ok(())
+        let (start, end) = bounds.split_at_mut(self.prefix.len() + first.len());
+        let end = increment(end).map(|length| &end[..length]);
+        let scan = |visit: &mut Visit<'_>| {
+            stored(start, end, &mut |key, value| visit(&key[self.prefix.len()..], value))
+        };
+        merge(pending, Ordering::Less, scan, visit)
     }
 
     /// Moves the pending writes to `writes` and records their effect. Returns their memory.
     pub fn finish(self, writes: &mut Writes, usage: &mut Usage) -> usize {
         let mut memory = 0;
-        for (key, PendingWrite { stored_bytes, value }) in self.pending {
-            let key = [&self.prefix[..], &key].concat();
+        self.pending.drain(|PendingWrite { key, stored_bytes, value }| {
+            let key_bytes = self.prefix.len() + key.len();
             if let Some(bytes) = stored_bytes {
-                usage.remove(key.len() + bytes);
+                usage.remove(key_bytes + bytes);
             }
-            memory += ENTRY_OVERHEAD + key.len() + value.as_ref().map_or(0, Vec::len);
+            memory += ENTRY_OVERHEAD + key_bytes + value.map_or(0, <[u8]>::len);
             match value {
                 Some(value) => {
-                    usage.add(key.len() + value.len());
+                    usage.add(key_bytes + value.len());
                     writes.added.extend(stored_bytes.is_none().then_some(writes.puts.len()));
-                    writes.puts.push((key, value));
+                    writes.puts.push_joined(&[&self.prefix, key], &[value]);
                 }
                 // A tombstone for a key that was never stored would only slow scans down.
-                None => writes.deletes.extend(stored_bytes.map(|_| key)),
+                None if stored_bytes.is_none() => {}
+                None => writes.deletes.push_joined(&[&self.prefix, key]),
             }
-        }
+        });
         memory
     }
 }

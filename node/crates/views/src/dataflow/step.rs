@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use alluvium_core::arena::ByteStrings;
 use arrow::array::RecordBatch;
 use arrow::error::ArrowError;
 
@@ -49,7 +50,7 @@ pub struct Supplied {
     /// The rows that the events of tables replace, for the nodes that borrow them.
     pub replaced: BTreeMap<u16, Replaced>,
     /// The keys of the received blocks that the step uses up.
-    pub consumed: Vec<Vec<u8>>,
+    pub consumed: ByteStrings,
 }
 
 /// What the operators of a step have produced. See [`Stepped`].
@@ -198,7 +199,7 @@ pub fn step_supplied(
 ) -> Result<Stepped, StepError> {
     let mut stepped =
         step_with(graph, events, Purpose::Advance(supplied), stored, progress, limits)?;
-    stepped.writes.deletes.extend_from_slice(&supplied.consumed);
+    stepped.writes.deletes.extend(supplied.consumed.iter());
     Ok(stepped)
 }
 
@@ -452,7 +453,7 @@ fn count_reasons(
 ) -> Result<Space<'_>, StepError> {
     let mut reasons = Space::new(stored, OUTPUT_NODE, QUARANTINE_PART);
     if total != 0 || changes.is_empty() {
-        let changes = changes.into_iter().map(|(why, count)| (why.into(), Copies::of(count)));
+        let changes = changes.into_iter().map(|(why, count)| (why, Copies::of(count)));
         reasons.add(changes.collect())?;
         return Ok(reasons);
     }
@@ -464,7 +465,7 @@ fn count_reasons(
         ControlFlow::Continue(())
     })?;
     for reason in known {
-        reasons.replace(reason, Copies::of(0));
+        reasons.replace(&reason, Copies::of(0));
     }
     Ok(reasons)
 }

@@ -72,11 +72,18 @@ fn times(values: &[i64]) -> ArrayRef {
     Arc::new(TimestampMicrosecondArray::from(values.to_vec()))
 }
 
+fn sorted_puts(writes: &Writes) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let mut puts =
+        Vec::from_iter(writes.puts.iter().map(|(key, value)| (key.into(), value.into())));
+    puts.sort();
+    puts
+}
+
 /// Compares the entries with lines of the form `key = value`, in hexadecimal and in key order.
-fn assert_entries(mut writes: Writes, expected: &[&str]) {
+fn assert_entries(writes: &Writes, expected: &[&str]) {
     let hex = |bytes: &[u8]| Vec::from_iter(bytes.iter().map(|it| format!("{it:02x}"))).concat();
-    writes.puts.sort();
-    let found = writes.puts.iter().map(|(key, value)| format!("{}={}", hex(key), hex(value)));
+    let puts = sorted_puts(writes);
+    let found = puts.iter().map(|(key, value)| format!("{}={}", hex(key), hex(value)));
     let expected = expected.iter().map(|line| line.replace(' ', ""));
     assert_eq!(Vec::from_iter(found), Vec::from_iter(expected));
 }
@@ -135,7 +142,7 @@ fn a_temporal_join_keeps_its_stored_form() {
         // The time up to which the deferred work frees versions.
         "0001 ffff 00 = 4000000000000000",
     ];
-    assert_entries(writes, &expected);
+    assert_entries(&writes, &expected);
 }
 
 #[test]
@@ -191,7 +198,7 @@ fn schedules_keep_their_stored_form() {
         "0001 fffd 8000000000000012 018000000000000003 = 0200000000000000 0000000000000000",
         "0001 fffe 8000000000000011 018000000000000003 = 0200000000000000 0000000000000000",
     ];
-    assert_entries(writes, &expected);
+    assert_entries(&writes, &expected);
 }
 
 /// Entries in the order of their keys.
@@ -238,8 +245,7 @@ fn rescued_rows_keep_their_stored_form_and_are_those_at_the_frontier() {
     let earlier = Earlier::Lent(&mut writes);
     table.apply(&events, &mut space, earlier, &mut Context::new(&limits())).unwrap();
     space.finish(&mut writes, &mut Usage::default());
-    writes.puts.sort();
-    let copy = Sorted(writes.puts);
+    let copy = Sorted(sorted_puts(&writes));
 
     let at = |offset| Frontier([(PartitionNumber(3), Offset(offset))].into());
     let frontiers = [(StreamId(6), at(5))].into();
@@ -247,7 +253,7 @@ fn rescued_rows_keep_their_stored_form_and_are_those_at_the_frontier() {
     let rescued = Rescued::new(StreamId(6), at(2));
     let saved = RefCell::new(Vec::new());
     let write = |writes: &Writes| {
-        saved.borrow_mut().extend_from_slice(&writes.puts);
+        saved.borrow_mut().extend(sorted_puts(writes));
         Ok(())
     };
     rescued.save(&copy, &progress, &write).unwrap_err();
@@ -261,11 +267,14 @@ fn rescued_rows_keep_their_stored_form_and_are_those_at_the_frontier() {
         "fffd 0002 0000000000000006 0000000000000000 018000000000000007 = 0000000000000000 \
          0180000003",
     ];
-    assert_entries(Writes { puts: saved[..2].to_vec(), ..Writes::default() }, &expected);
+    assert_entries(
+        &Writes { puts: saved[..2].iter().cloned().collect(), ..Writes::default() },
+        &expected,
+    );
     let puts = rescued.select(saved, &table, "partition").unwrap();
     let expected = [
         "018000000000000007 = 0000000000000000 0180000003",
         "018000000000000008 = 0100000000000000 0180000003",
     ];
-    assert_entries(Writes { puts, ..Writes::default() }, &expected);
+    assert_entries(&Writes { puts: puts.into_iter().collect(), ..Writes::default() }, &expected);
 }

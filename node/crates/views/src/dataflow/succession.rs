@@ -297,7 +297,7 @@ impl Succession {
             key[..2].copy_from_slice(&(node as u16).to_be_bytes());
             self.progress.usage[node.min(result)].add(key.len() + value.len());
         }
-        Writes { puts: entries, ..Writes::default() }
+        Writes { puts: entries.into_iter().collect(), ..Writes::default() }
     }
 }
 

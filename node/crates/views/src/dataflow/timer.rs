@@ -168,7 +168,7 @@ impl Timer {
         let mut floor = Vec::new();
         if self.threshold.only_rises {
             for (row, _) in passed {
-                rows.replace(row, Copies::default());
+                rows.replace(&row, Copies::default());
             }
             floor.clone_from(&boundary);
         } else if let Some(lag) = self.threshold.lag {
@@ -180,7 +180,7 @@ impl Timer {
 
         parts.push(self.add(input, &boundary, &floor, rows)?);
         if known.as_ref() != Some(&boundary) {
-            boundaries.set(Vec::new(), known.as_ref().map(Vec::len), Some(boundary));
+            boundaries.set(&[], known.as_ref().map(Vec::len), Some(&boundary));
         }
         Ok(Changes::concat(&self.output, parts)?)
     }
@@ -267,10 +267,10 @@ fn raise_floor(
     let Passed { rows: dropped, boundary: floor } =
         pass(rows, before, wanted.max(before), bytes_max)?;
     for (row, _) in dropped {
-        rows.replace(row, Copies::default());
+        rows.replace(&row, Copies::default());
     }
     if known.as_ref() != Some(&floor) {
-        boundaries.set(FLOOR_KEY.to_vec(), known.as_ref().map(Vec::len), Some(floor.clone()));
+        boundaries.set(FLOOR_KEY, known.as_ref().map(Vec::len), Some(&floor));
     }
     Ok(floor)
 }

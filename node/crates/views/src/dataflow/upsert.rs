@@ -179,7 +179,7 @@ impl Upsert {
                     };
                     context.spend(entry.len())?;
                     let key = replaced::key_of(PartitionNumber(partition), offset, key);
-                    writes.puts.push((key, entry));
+                    writes.puts.push(&key, &entry);
                 }
                 let is_conditional = replaces.is_valid(row) && snapshot.is_null(row);
                 if takes_effect(is_conditional.then(|| replaces.value(row)), current.version) {
@@ -194,7 +194,7 @@ impl Upsert {
             let after = (current.version != NO_ROW).then(|| rows.get(row));
             if !matches!(earlier, Earlier::Borrowed(_)) {
                 let entry = after.map(|row| [&current.version.to_le_bytes(), row].concat());
-                space.set(key.to_vec(), known.as_ref().map(Vec::len), entry);
+                space.set(key, known.as_ref().map(Vec::len), entry.as_deref());
             }
 
             // Retract the old row and insert the new one, unless they would cancel.

@@ -170,7 +170,7 @@ impl<'a, 's> Versions<'a, 's> {
                 } else {
                     [&numbers.value(row).to_le_bytes()[..], rows.get(row)].concat()
                 };
-                self.entries.set(entry_key(key, since), known_bytes, Some(value.clone()));
+                self.entries.set(&entry_key(key, since), known_bytes, Some(&value));
                 written = Some(Version { since, value });
             }
         }
@@ -203,10 +203,10 @@ impl<'a, 's> Versions<'a, 's> {
             if let Some(value) = self.entries.get(&[key])?.pop().flatten() {
                 let version = Version { since: since_of(key), value };
                 if version.since < time_of(&item) || version.row().is_none() {
-                    self.entries.set(key.to_vec(), Some(version.value.len()), None);
+                    self.entries.set(key, Some(version.value.len()), None);
                 }
             }
-            self.queue.set(item, Some(0), None);
+            self.queue.set(&item, Some(0), None);
         }
         self.set_mark(QUEUE_START, next)?;
         Ok(next.is_some_and(|next| next <= settled))
@@ -254,7 +254,7 @@ impl<'a, 's> Versions<'a, 's> {
         let items = Vec::from_iter(items);
         let known = self.queue.get(&Vec::from_iter(items.iter().map(Vec::as_slice)))?;
         for (item, known) in items.into_iter().zip(known) {
-            self.queue.set(item, known.as_ref().map(Vec::len), Some(Vec::new()));
+            self.queue.set(&item, known.as_ref().map(Vec::len), Some(&[]));
         }
         let start = self.mark(QUEUE_START)?.map_or(first, |start| start.min(first));
         self.set_mark(QUEUE_START, Some(start))
@@ -267,7 +267,7 @@ impl<'a, 's> Versions<'a, 's> {
     fn set_mark(&mut self, key: &[u8], number: Option<i64>) -> Result<(), StorageError> {
         let known_bytes = self.mark(key)?.map(|_| WORD);
         let value = number.map(|number| number.to_le_bytes().to_vec());
-        self.marks.set(key.to_vec(), known_bytes, value);
+        self.marks.set(key, known_bytes, value.as_deref());
         Ok(())
     }
 }

@@ -288,8 +288,8 @@ impl Window {
         drop(cursor);
 
         // Store the changes. The old counts of the visited rows are known; `add` reads the others.
-        space.update(pass.updates.into_iter());
-        space.add(pass.unvisited)?;
+        space.update(pass.updates());
+        space.add(pass.unvisited())?;
         Ok(Some(versions))
     }
 

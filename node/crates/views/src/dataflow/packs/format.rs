@@ -10,6 +10,7 @@
 
 use std::ops::Range;
 
+use alluvium_core::arena::Entries;
 use alluvium_core::codec::{Malformed, Reader, Writer};
 
 const VERSION: u8 = 1;
@@ -41,10 +42,7 @@ pub(super) fn pack_key(last: &[u8]) -> Vec<u8> {
 }
 
 /// Appends the keys and values of the packs for some ascending entries.
-pub(super) fn encode<'a>(
-    entries: impl Iterator<Item = Entry<'a>>,
-    puts: &mut Vec<(Vec<u8>, Vec<u8>)>,
-) {
+pub(super) fn encode<'a>(entries: impl Iterator<Item = Entry<'a>>, puts: &mut Entries) {
     let mut entries = entries.peekable();
     while entries.peek().is_some() {
         let mut writer = Writer::with_capacity(PACK_BYTES + ENTRY_BYTES_MAX + 4);
@@ -58,7 +56,7 @@ pub(super) fn encode<'a>(
             writer.raw(value);
             last = key;
         }
-        puts.push((pack_key(last), writer.finish().into()));
+        puts.push(&pack_key(last), &writer.finish());
     }
 }
 

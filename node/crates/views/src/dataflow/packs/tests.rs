@@ -30,9 +30,9 @@ type Outcome = Result<(), StorageError>;
 
 impl Map {
     fn write(&mut self, writes: &Writes) {
-        assert!(writes.puts.iter().all(|(key, _)| !writes.deletes.contains(key)));
+        assert!(writes.puts.iter().all(|(key, _)| writes.deletes.iter().all(|it| it != key)));
         writes.deletes.iter().for_each(|key| drop(self.0.remove(key)));
-        self.0.extend(writes.puts.iter().cloned());
+        self.0.extend(writes.puts.iter().map(|(key, value)| (key.to_vec(), value.to_vec())));
     }
 }
 
@@ -65,13 +65,13 @@ impl Pair {
         for number in numbers {
             let key = key(node, number);
             let Some(bytes) = bytes else {
-                writes.deletes.push(key);
+                writes.deletes.push(&key);
                 continue;
             };
             if node != u8::MAX && !self.plain.0.contains_key(&key) {
                 writes.packable.push(writes.puts.len());
             }
-            writes.puts.push((key, vec![number as u8; bytes]));
+            writes.puts.push(&key, &vec![number as u8; bytes]);
         }
         self.plain.write(&writes);
         match self.packs.translate(&self.packed, &writes).unwrap() {
@@ -202,7 +202,7 @@ fn version_1_has_these_bytes() {
         assert!(Pack::decode(malformed).is_err(), "{malformed:?}");
     }
 
-    let mut puts = Vec::new();
+    let mut puts = Writes::default().puts;
     format::encode(entries.into_iter(), &mut puts);
-    assert_eq!(puts, [(vec![0xff, 0, 0, 1, 0, 0, 8, 8], value)]);
+    assert_eq!(Vec::from_iter(puts.iter()), [(&[0xff, 0, 0, 1, 0, 0, 8, 8][..], &value[..])]);
 }

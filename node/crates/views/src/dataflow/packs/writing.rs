@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use alluvium_core::arena::ByteStrings;
+
 use super::format::{self, ENTRY_BYTES_MAX, Entry, pack_key};
 use super::reader::PackReader;
 use super::{Packs, SpacePrefix};
@@ -39,7 +41,7 @@ impl Packs {
         stored: &dyn Stored,
         writes: &Writes,
     ) -> Result<Option<(Writes, Packs)>, StorageError> {
-        let entry = |index: &usize| (&writes.puts[*index].0[..], &writes.puts[*index].1[..]);
+        let entry = |index: &usize| writes.puts.at(*index);
         let is_small = |(key, value): Entry<'_>| key.len() + value.len() <= ENTRY_BYTES_MAX;
 
         // Find the runs among the offered entries of each space.
@@ -81,7 +83,7 @@ impl Packs {
             format::encode(entries, &mut translated.puts);
         }
         let loose = writes.puts.iter().zip(is_packed).filter(|(_, is_packed)| !is_packed);
-        translated.puts.extend(loose.map(|(put, _)| put.clone()));
+        translated.puts.extend(loose.map(|(put, _)| put));
         let spaces = BTreeSet::from_iter(self.spaces.iter().copied().chain(spaces));
         Ok(Some((translated, Packs { spaces })))
     }
@@ -129,7 +131,7 @@ impl Packs {
     fn remove(
         &self,
         stored: &dyn Stored,
-        deletes: &[Vec<u8>],
+        deletes: &ByteStrings,
         edits: &mut Edits,
     ) -> Result<(), StorageError> {
         let mut keys = Vec::from_iter(deletes.iter().filter(|key| self.covers(key)));
@@ -140,7 +142,7 @@ impl Packs {
         let mut packed = PackReader::new(stored);
         for key in keys {
             packed.seek(key)?;
-            if packed.entry().is_some_and(|(found, _)| found == &key[..])
+            if packed.entry().is_some_and(|(found, _)| found == key)
                 && let Some(pack) = edited(&mut packed, key, edits)?
             {
                 pack.remove(key);

@@ -138,7 +138,7 @@ impl<'a, 'b> Work<'a, 'b> {
             writer.bytes(&row);
             writer.i64(copies);
         }
-        self.space.set(block_key(version, *count), None, Some(writer.finish().into()));
+        self.space.set(&block_key(version, *count), None, Some(&writer.finish()));
         *count += 1;
     }
 
@@ -166,7 +166,7 @@ impl<'a, 'b> Work<'a, 'b> {
     fn replace(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), StorageError> {
         let known = self.get(&key)?;
         if known != value {
-            self.space.set(key, known.as_ref().map(Vec::len), value);
+            self.space.set(&key, known.as_ref().map(Vec::len), value.as_deref());
         }
         Ok(())
     }
@@ -259,7 +259,7 @@ fn take_from(
         ControlFlow::Continue(())
     })?;
     for (key, bytes) in removed {
-        space.set(key, Some(bytes), None);
+        space.set(&key, Some(bytes), None);
     }
     Ok(next)
 }
