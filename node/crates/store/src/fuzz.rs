@@ -70,13 +70,20 @@ pub(crate) fn segment(path: PathBuf, content: Content) -> Segment {
 #[test]
 fn log_entry() {
     const INDEX: Index = Index(9);
-    let kinds = [EntryKind::Normal, EntryKind::ConfChange, EntryKind::ConfChangeV2];
-    let seeds = kinds.map(|kind| {
+    let reference = Some(entry::Reference { number: 1, checksum: 2 });
+    let kinds = [
+        (EntryKind::Normal, None),
+        (EntryKind::ConfChange, None),
+        (EntryKind::ConfChangeV2, None),
+        (EntryKind::Normal, reference),
+    ];
+    let seeds = kinds.map(|(kind, reference)| {
         let (context, data) = (Bytes::from_static(b"read"), Bytes::from_static(b"a command"));
         let mut value = Vec::new();
         entry::encode(
             GROUP,
             &LogEntry { index: INDEX, term: Term(2), kind, context, data },
+            reference,
             &mut value,
         );
         value
@@ -84,9 +91,9 @@ fn log_entry() {
     let target = Target::new("log_entry", env!("CARGO_MANIFEST_DIR"));
     let target = target.repair(|value| entry::repair(GROUP, INDEX, value));
     target.run(seeds.to_vec(), |input| {
-        let Ok(read) = entry::decode(GROUP, INDEX, input) else { return };
+        let Ok((read, reference)) = entry::decode(GROUP, INDEX, input) else { return };
         let mut again = Vec::new();
-        entry::encode(GROUP, &read, &mut again);
+        entry::encode(GROUP, &read, reference, &mut again);
         assert_eq!(again, input, "the encoding is canonical");
     });
 }

@@ -21,6 +21,7 @@
 //! - `shared`: the state that all handles and threads share.
 //! - `databases`: all RocksDB settings, and opening them after a crash or corruption.
 //! - `keys`: the key layout, one file per key family.
+//! - `entry_files`: the data of large log entries.
 //! - `removal`: incremental file deletion.
 //!
 //! The modules form layers. Formats and files (`keys`, `databases`, `segment`, `staged`) are at the
@@ -41,6 +42,7 @@ mod decommission;
 mod directory;
 mod disk_space;
 mod entry;
+mod entry_files;
 mod error;
 mod events;
 mod files;

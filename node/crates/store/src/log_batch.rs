@@ -8,6 +8,7 @@ use alluvium_core::replica::{Checkpoint, Writes};
 use rocksdb::WriteBatch;
 
 use crate::databases::Sync;
+use crate::entry_files::NewFiles;
 use crate::error::StoreError;
 use crate::open_logs::OpenLogs;
 use crate::shared::Shared;
@@ -42,8 +43,14 @@ pub(crate) fn write_direct(
     writes: &Writes,
 ) -> Result<(), StoreError> {
     let mut batch = WriteBatch::default();
-    add(shared, logs, &mut LastIndexes::default(), writes, &mut batch, &mut Vec::new())?;
-    shared.databases.write(batch, Sync::Yes)
+    let mut files = shared.entry_files.begin();
+    let buffers = (&mut batch, &mut files, &mut Vec::new());
+    add(shared, logs, &mut LastIndexes::default(), writes, buffers)?;
+    files.sync()?;
+    shared.databases.write(batch, Sync::Yes)?;
+    files.finish();
+    remove_replaced_files(shared, writes);
+    Ok(())
 }
 
 /// Writes all steps as one batch, and syncs it if any step requires that. Returns the time of the
@@ -54,27 +61,33 @@ pub(crate) fn write_all<'a>(
     last_indexes: &mut LastIndexes,
     all: impl Iterator<Item = &'a Writes> + Clone,
 ) -> Result<Duration, StoreError> {
+    let mut files = shared.entry_files.begin();
     let bytes: u64 = all.clone().map(Writes::size_bytes).sum();
-    let mut batch =
-        WriteBatch::with_capacity_bytes(usize::try_from(bytes).unwrap_or(0) + (4 << 10));
+    let in_files = all.clone().flat_map(|writes| &writes.entries).filter(|it| files.takes(it));
+    let file_bytes = in_files.map(|entry| entry.data.len()).sum();
+    let bytes = usize::try_from(bytes).unwrap_or(0).saturating_sub(file_bytes);
+    let mut batch = WriteBatch::with_capacity_bytes(bytes + (4 << 10));
     let mut value = Vec::new();
     let mut sync = Sync::No;
     let (mut task_count, mut entry_count) = (0, 0);
-    for writes in all {
+    for writes in all.clone() {
         task_count += 1;
         entry_count += writes.entries.len() as u64;
         if writes.must_sync {
             sync = Sync::Yes;
         }
-        add(shared, logs, last_indexes, writes, &mut batch, &mut value)?;
+        add(shared, logs, last_indexes, writes, (&mut batch, &mut files, &mut value))?;
     }
-    let batch_bytes = batch.size_in_bytes() as u64;
     let clock = &shared.options.clock;
     let before = clock.elapsed();
+    let file_bytes = files.sync()?;
+    let batch_bytes = batch.size_in_bytes() as u64 + file_bytes;
     match sync {
         Sync::Yes => shared.syncs.sync(&shared.databases, batch)?,
         Sync::No => shared.databases.write(batch, sync)?,
     }
+    files.finish();
+    all.filter(|_| sync == Sync::Yes).for_each(|writes| remove_replaced_files(shared, writes));
     let (metrics, took) = (&shared.metrics, clock.elapsed().saturating_sub(before));
     if SLOW_WRITE <= took {
         tracing::debug!(?took, batch_bytes, "slow log write");
@@ -89,13 +102,21 @@ pub(crate) fn write_all<'a>(
     Ok(took)
 }
 
+/// Removes the files of the entries that a synced step has overwritten or deleted.
+fn remove_replaced_files(shared: &Shared, writes: &Writes) {
+    let installed = writes.install.as_ref().map(|_| Index(0));
+    if let Some(first) = installed.or_else(|| Some(writes.entries.first()?.index)) {
+        shared.entry_files.sweep(&shared.databases, writes.group, first);
+    }
+}
+
+/// Adds a step to a batch and to its files. `value` is a buffer.
 fn add(
     shared: &Shared,
     logs: &OpenLogs,
     last_indexes: &mut LastIndexes,
     writes: &Writes,
-    batch: &mut WriteBatch,
-    value: &mut Vec<u8>,
+    (batch, files, value): (&mut WriteBatch, &mut NewFiles<'_>, &mut Vec<u8>),
 ) -> Result<(), StoreError> {
     let Writes { group, install, hard_state, entries, .. } = writes;
     let group = *group;
@@ -114,7 +135,7 @@ fn add(
         batch.delete_cf(log, keys::log::encode(group, stale));
     }
     for entry in entries {
-        entry::encode(group, entry, value);
+        entry::encode(group, entry, files.add(group, entry)?, value);
         batch.put_cf(log, keys::log::encode(group, entry.index), &*value);
     }
     last_indexes.last.insert(group, last_new.index);

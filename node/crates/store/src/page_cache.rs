@@ -22,6 +22,11 @@ pub(crate) fn supports_direct_io(dir: &Path) -> bool {
     open(dir, flags, Mode::WUSR).is_ok()
 }
 
+/// Evicts a file that has been synced. The call is advisory, so failure is harmless.
+pub(crate) fn evict(file: &File) {
+    let _ = fadvise(file, 0, None, Advice::DontNeed);
+}
+
 /// Tracks the offset up to which each file has been evicted.
 #[derive(Debug, Default)]
 pub(crate) struct Evictor(BTreeMap<PathBuf, u64>);

@@ -8,6 +8,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use crate::corruption::Database;
 use crate::databases::Family;
 use crate::error::StoreError;
 use crate::nice;
@@ -71,6 +72,7 @@ impl Scrub {
         while self.wait(rest) {
             let begun = clock.elapsed();
             self.databases();
+            self.entry_files();
             self.segments();
             rest = (clock.elapsed().saturating_sub(begun) * REST_FACTOR).clamp(REST_MIN, REST_MAX);
         }
@@ -98,6 +100,19 @@ impl Scrub {
                 {
                     next = rest.filter(|_| self.pace(bytes));
                 }
+            }
+        }
+    }
+
+    fn entry_files(&self) {
+        let Shared { databases, entry_files, .. } = &*self.shared;
+        for name in entry_files.names() {
+            match entry_files.verify(databases, name) {
+                Ok(bytes) if !self.pace(bytes) => return,
+                Err(error) if error.is_corruption() => {
+                    databases.findings.record(Database::Log, error.to_string());
+                }
+                Ok(_) | Err(_) => {}
             }
         }
     }

@@ -12,6 +12,7 @@ use rocksdb::WriteBatch;
 
 use crate::databases::{Databases, Sync};
 use crate::disk_space::DiskSpace;
+use crate::entry_files::EntryFiles;
 use crate::error::StoreError;
 use crate::files;
 use crate::keys;
@@ -31,6 +32,7 @@ pub(crate) struct Shared {
     pub(crate) dir: PathBuf,
     pub(crate) options: StoreOptions,
     pub(crate) databases: Databases,
+    pub(crate) entry_files: EntryFiles,
     pub(crate) metrics: Arc<StoreMetrics>,
     pub(crate) disk_space: DiskSpace,
     pub(crate) syncs: SyncCounter,
@@ -98,6 +100,7 @@ impl Shared {
             dir: dir.to_path_buf(),
             options,
             syncs: SyncCounter::read(dir, &databases)?,
+            entry_files: EntryFiles::open(dir, &databases)?,
             databases,
             metrics: Arc::default(),
             disk_space,

@@ -39,7 +39,7 @@ pub(crate) fn add(
         // The term of a corrupt entry cannot exceed the replica's term.
         let damaged = || LogPosition { index, term: term.unwrap_or(end.term) };
         end = match entry {
-            Some(Ok(entry)) => LogPosition { index, term: entry.term },
+            Some(Ok((entry, _))) => LogPosition { index, term: entry.term },
             Some(Err(_)) | None => damaged(),
         };
     }

@@ -152,6 +152,8 @@ pub const SHARED_STATE: u32 = 11;
 pub const STAGES: u32 = 11;
 /// From this version on, the events of a large load are logged as row groups.
 pub const ENCODED_LOADS: u32 = 11;
+/// From this version on, the log of a node can refer to files with the data of large entries.
+pub const ENTRY_FILES: u32 = 11;
 /// From this version on, `JSONB` is a type of its own.
 pub const JSONB: u32 = 11;
 /// From this version on, the catalog has functions.

@@ -239,6 +239,17 @@ impl Databases {
         self.rows(Database::Log, self.raft.raw_iterator_cf_opt(self.meta(), options))
     }
 
+    /// Returns the stored form of one log entry.
+    pub(crate) fn log_row(
+        &self,
+        group: GroupId,
+        index: Index,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        self.raft
+            .get_cf(self.log(), keys::log::encode(group, index))
+            .map_err(self.failed(Database::Log, "read the log"))
+    }
+
     /// Scans the log entries of a group, starting at `first`.
     pub(crate) fn log_rows(&self, group: GroupId, first: Index) -> Rows<'_> {
         let first = keys::log::encode(group, first);

@@ -132,7 +132,7 @@ fn truncate(
     let digest = checkpoints::write(shared, group, checkpoint)?;
     shared.reach(SealStep::CheckpointWritten);
     let checkpoint = checkpoint.clone();
-    shared.with_manifest(move |shared| {
+    let truncated = shared.with_manifest(move |shared| {
         sealed.as_ref().map_or(Ok(()), |sealed| sealed.log.check_open())?;
         let mut row = shared.replica_row(group)?;
         if checkpoint.position.index <= row.truncated.index {
@@ -156,7 +156,9 @@ fn truncate(
         }
         unlisted.iter().for_each(|segment| segment.condemn());
         Ok(checkpoint.position.index)
-    })
+    })?;
+    shared.entry_files.sweep(&shared.databases, group, Index(0));
+    Ok(truncated)
 }
 
 /// Gives the manifest the segments of a new checkpoint. Returns those that it no longer lists.

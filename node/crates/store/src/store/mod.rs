@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
 use alluvium_core::ids::{GroupId, Index};
+use alluvium_core::meta::version::ENTRY_FILES;
 use alluvium_core::replica::{HardState, LogEntry, Members, Restored};
 use bytes::Bytes;
 use rocksdb::WriteBatch;
@@ -34,7 +35,7 @@ use crate::segment::{Segment, manifest};
 use crate::shared::Shared;
 use crate::snapshot::staging;
 use crate::views::ViewStates;
-use crate::{checkpoints, decommission, directory, entry, files, keys, tombstone};
+use crate::{checkpoints, decommission, directory, files, keys, tombstone};
 
 /// An open data directory. Cheap to clone. The directory is closed when the last handle,
 /// [`crate::PartitionLog`] and [`ViewStates`] are dropped.
@@ -124,12 +125,14 @@ impl Store {
         decommission::mark(&self.shared.dir)
     }
 
-    /// Records that only releases with this cluster version may open the directory.
+    /// Records that only releases with this cluster version may open the directory. From version 11
+    /// on, the store then writes large entries to files.
     ///
     /// # Errors
     /// If the marker cannot be written.
     pub fn require_version(&self, version: u32) -> Result<(), StoreError> {
-        identity::require_version(&self.shared.dir, version)
+        identity::require_version(&self.shared.dir, version)?;
+        if version < ENTRY_FILES { Ok(()) } else { self.shared.entry_files.enable() }
     }
 
     /// Returns true if [`Store::mark_views_checked`] was ever called for this directory.
@@ -231,6 +234,7 @@ impl Store {
             }
             remove_rows(shared, group)?;
         }
+        shared.entry_files.sweep(&shared.databases, group, Index(0));
         self.unstage(group);
         checkpoints::clear(shared, group, &[])?;
         let dir = shared.segment_dir(group);
@@ -304,7 +308,7 @@ impl Store {
     /// Returns the bytes that the log takes, including truncated entries that are still on disk.
     #[must_use]
     pub fn log_bytes(&self) -> u64 {
-        self.shared.databases.log_bytes()
+        self.shared.databases.log_bytes() + self.shared.entry_files.bytes()
     }
 
     /// Rewrites the log without its truncated entries. Returns false if the disk lacks the space
@@ -447,7 +451,7 @@ fn load_entries(
             let detail = format!("entry {expected} is missing, {index} follows");
             return Err(StoreError::corrupt(group, "the log", detail));
         }
-        entries.push(entry::decode(group, index, value)?);
+        entries.push(shared.entry_files.read(group, index, value)?);
         expected = index.next();
     }
     Ok(entries)

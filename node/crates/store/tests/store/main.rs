@@ -7,6 +7,7 @@ mod compaction;
 mod corruption;
 mod crash;
 mod encoded_loads;
+mod entry_files;
 mod erasure;
 mod events;
 mod fixture;
