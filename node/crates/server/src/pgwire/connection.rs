@@ -76,7 +76,16 @@ impl Wire {
         if self.input.is_empty() && self.read().await? == 0 {
             return Ok(None);
         }
+        if let Some(message) = self.take(bytes_max)? {
+            return Ok(Some(message));
+        }
         tokio::time::timeout(MESSAGE_MAX, self.begun(bytes_max)).await?
+    }
+
+    /// Returns the next message if all of it has been read already.
+    pub fn take(&mut self, bytes_max: usize) -> io::Result<Option<Frontend>> {
+        message::take(&mut self.input, bytes_max)
+            .map_err(|broken| io::Error::new(io::ErrorKind::InvalidData, broken))
     }
 
     /// Returns true if no further statement precedes the next `Sync`, and false if one may.
@@ -93,8 +102,7 @@ impl Wire {
     /// Reads the rest of a message whose first bytes are buffered.
     async fn begun(&mut self, bytes_max: usize) -> io::Result<Option<Frontend>> {
         loop {
-            let taken = message::take(&mut self.input, bytes_max)
-                .map_err(|broken| io::Error::new(io::ErrorKind::InvalidData, broken))?;
+            let taken = self.take(bytes_max)?;
             if taken.is_some() || self.read().await? == 0 {
                 return Ok(taken);
             }

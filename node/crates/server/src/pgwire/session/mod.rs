@@ -35,7 +35,7 @@ use self::settings::Settings;
 use self::transaction::{Status, Transaction};
 use super::command::{self, SessionCommand};
 use super::connection::Wire;
-use super::message::{Fault, Frontend, Target};
+use super::message::{Fault, Frontend, MESSAGE_BYTES_MAX, Target};
 use super::startup::StartupMessage;
 
 /// An authenticated client session.
@@ -148,19 +148,15 @@ impl Session {
         let mut stopped = self.stopped.clone();
         let resources = Arc::clone(&self.resources);
         loop {
-            let idle = self.idle_too_long();
-            let message = tokio::select! {
-                biased;
-                () = until_stopped(&mut stopped, self.is_busy) => {
-                    Err(Fault::fatal("57P01", "the node is stopping"))
-                }
-                error = resources.expiry() => Err(Fault::fatal("57P01", error.to_string())),
-                message = self.wire.next() => Ok(message),
-                fault = idle => Err(fault),
+            // The later messages of a request usually arrive with its first.
+            let buffered = self.is_busy.then(|| self.wire.take(MESSAGE_BYTES_MAX).transpose());
+            let message = match buffered.flatten() {
+                Some(message) => Ok(message.map(Some)),
+                None => self.await_message(&mut stopped, &resources).await,
             };
             match message {
                 Ok(Ok(Some(Frontend::Terminate) | None)) => return Ok(()),
-                // The next round reports the expiry.
+                // The next wait reports the expiry.
                 Ok(Ok(Some(_))) if resources.check().is_err() => {}
                 Ok(Ok(Some(message))) => self.handle(message).await?,
                 Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
@@ -169,6 +165,24 @@ impl Session {
                 Ok(Err(error)) => return Err(error),
                 Err(fault) => return self.close(&fault).await,
             }
+        }
+    }
+
+    /// Waits for the next message, or for a reason to end the session.
+    async fn await_message(
+        &mut self,
+        stopped: &mut watch::Receiver<bool>,
+        resources: &ClientSession,
+    ) -> Result<io::Result<Option<Frontend>>, Fault> {
+        let idle = self.idle_too_long();
+        tokio::select! {
+            biased;
+            () = until_stopped(stopped, self.is_busy) => {
+                Err(Fault::fatal("57P01", "the node is stopping"))
+            }
+            error = resources.expiry() => Err(Fault::fatal("57P01", error.to_string())),
+            message = self.wire.next() => Ok(message),
+            fault = idle => Err(fault),
         }
     }
 
