@@ -7,6 +7,7 @@ import itertools
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from datetime import UTC, date, datetime
 from uuid import UUID
 
 import psycopg
@@ -75,6 +76,45 @@ PLANNED = [
     (f"{UPSERT} a = a + 1", [(6, 1), (6, 1)]),
     (f"{UPSERT} a = other.a", [(7, 1), (7, 1)]),
 ]
+
+#: Columns whose values need no array, each with a type, an ordinary value and an extreme one.
+PLAIN = {
+    "flag": ("BOOLEAN", True, False),
+    "small": ("SMALLINT", 7, -(2**15)),
+    "middle": ("INT", -7, 2**31 - 1),
+    "big": ("BIGINT", 7, -(2**63)),
+    "single": ("REAL", "1.5", "-3e38"),
+    "wide": ("DOUBLE PRECISION", -0.1, 1e-300),
+    "price": ("NUMERIC(9, 2)", "0.50", "-9999999.99"),
+    "label": ("VARCHAR(200)", "", "\u00ff" * 100),
+    "token": ("UUID", UUID(TOKEN + "a"), UUID(int=2**128 - 1)),
+    "day": ("DATE", date(2026, 2, 3), date(1, 1, 1)),
+    "at": ("TIMESTAMP", datetime(2026, 2, 3, 4), datetime(1901, 2, 3, 4, 5, 6, 7)),
+    "zoned": ("TIMESTAMPTZ", datetime(2026, 2, 3, tzinfo=UTC), datetime(1969, 1, 1, tzinfo=UTC)),
+}
+
+
+def plain_statements():
+    """Returns statements on the table `plain` and the stream `log`, which have those columns."""
+    rows = [[column[place] for column in PLAIN.values()] for place in (1, 2)]
+    # The driver chooses types by the values, and the first run with any types is planned.
+    rows = [(number, *row) for number, row in enumerate([*rows, [None] * len(PLAIN)] * 2)]
+    marks = ", ".join(["%s"] * len(rows[0]))
+    keys = [(number,) for number in range(len(rows) + 1)]
+    select = ("SELECT * FROM plain WHERE id = %s", keys)
+    return [
+        ("DELETE FROM plain WHERE id = %s RETURNING *", keys),
+        (f"INSERT INTO plain VALUES ({marks}) RETURNING *", [*rows, rows[0], (None, *rows[0][1:])]),
+        (f"INSERT INTO log VALUES ({marks})", [*rows, (None, *rows[0][1:])]),
+        select,
+        ("UPDATE plain SET small = small - 1, label = %s WHERE id = %s", [("a", 0), ("b", 1)]),
+        (
+            "UPDATE plain SET middle = middle + %s WHERE id = %s RETURNING *",
+            [(1, 0), (1, 1), (1, 2)],
+        ),
+        ("UPDATE plain SET big = big - %s WHERE id = %s", [(1, 0), (1, 1), (None, 0)]),
+        select,
+    ]
 
 
 class Session:
@@ -252,6 +292,52 @@ class PointPlans(case.Case):
         self.sessions = self.connect("admin")
         self.check(TABLE)
         self.compare(*RANGES[0])
+
+    def test_plain_values_of_each_type(self):
+        columns = ", ".join(f"{name} {column[0]}" for name, column in PLAIN.items())
+        self.start(
+            1,
+            OBJECTS[0],
+            f"CREATE TABLE plain (id INT PRIMARY KEY, {columns})",
+            f"CREATE STREAM log (id INT NOT NULL, {columns}) PARTITION BY (id)",
+        )
+        select, _ = plain_statements()[-1]
+        for change in [
+            "ALTER TABLE plain ADD COLUMN tier INT NOT NULL DEFAULT 3",
+            "ALTER TABLE plain ALTER COLUMN middle TYPE BIGINT",
+            "ALTER TABLE plain ADD COLUMN tags TEXT[] DEFAULT '{a}'",
+            "ALTER TABLE plain DROP COLUMN tags",
+        ]:
+            self.check(plain_statements())
+            self.compare("SELECT _partition, * FROM log ORDER BY id, _offset", [()])
+
+            # A statement keeps the types that were described to its client.
+            self.define(change)
+            self.compare(select, KEYS)
+            self.sessions = self.connect("admin")
+
+        # The binary format has an encoding of its own for each type.
+        found = [
+            [
+                it.connection.execute(select, key, prepare=True, binary=True).fetchall()
+                for key in KEYS
+            ]
+            for it in self.sessions
+        ]
+        self.assertEqual(*found)
+
+    def test_keys_of_each_type(self):
+        self.start(1, OBJECTS[0])
+        for name, (kind, *values) in PLAIN.items():
+            if kind in ("REAL", "DOUBLE PRECISION"):
+                continue
+            self.define(f"CREATE TABLE by_{name} (id {kind} PRIMARY KEY, n INT NOT NULL)")
+            runs = [(value,) for value in values]
+            upsert = f"INSERT INTO by_{name} AS t VALUES (%s, 1) ON CONFLICT (id) DO UPDATE SET"
+            for text in [f"{upsert} n = t.n + 1", f"SELECT * FROM by_{name} WHERE id = %s"]:
+                self.compare(text, runs * 3)
+            self.compare(f"UPDATE by_{name} SET n = %s WHERE id = %s", [(None, values[0])] * 2)
+            self.compare(f"SELECT * FROM by_{name} ORDER BY id", [()])
 
     def test_a_plan_follows_its_session(self):
         self.start(1, OBJECTS[0], OBJECTS[2])

@@ -11,9 +11,10 @@ use alluvium_core::ids::{NodeId, Offset, PartitionNumber, StreamId, ViewId};
 use alluvium_core::slice::Slice;
 use alluvium_core::stream::Frontier;
 use alluvium_core::time::{Clock, Time};
+use alluvium_formats::value::{Value, row_format};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::{
-    self, Mutant, Operator, Progress, StepError, StorageError, SweepMutant,
+    self, Mutant, Operator, Progress, StepError, StorageError, SweepMutant, Upsert,
 };
 use arrow::array::{ArrayRef, RecordBatch};
 use parking_lot::{Mutex, MutexGuard};
@@ -518,6 +519,33 @@ impl DataflowCopy {
     /// Returns `None` unless the copy is built for `plan` and can be read.
     #[must_use]
     pub fn row(&self, plan: &DataflowPlan, key: &[ArrayRef]) -> Option<(RecordBatch, Frontier)> {
+        self.read_table(plan, |upsert, node| upsert.row(&*self.store, node, key).ok())
+    }
+
+    /// Like [`DataflowCopy::row`], for a table whose own columns are all plain. Returns their
+    /// values.
+    #[must_use]
+    pub fn values(
+        &self,
+        plan: &DataflowPlan,
+        key: &[Value],
+    ) -> Option<(Option<Vec<Value>>, Frontier)> {
+        let key = row_format::encode_key(key)?;
+        let width = plan.streams[0].definition.schema.own_columns().len();
+        self.read_table(plan, |upsert, node| {
+            let Some(row) = upsert.encoded_row(&*self.store, node, &key).ok()? else {
+                return Some(None);
+            };
+            row_format::decode(upsert.encoded_columns(), &row, width).map(Some)
+        })
+    }
+
+    /// Calls `read` with the operator that has the rows of a table, and its index in the graph.
+    fn read_table<T>(
+        &self,
+        plan: &DataflowPlan,
+        read: impl Fn(&Upsert, u16) -> Option<T>,
+    ) -> Option<(T, Frontier)> {
         let status = self.status.lock();
         let progress = &status.progress;
         if !status.is_built || !plan.has_written(progress) || !progress.loading.is_empty() {
@@ -529,7 +557,7 @@ impl DataflowCopy {
 
         let row = (0..).zip(&plan.graph.nodes).find_map(|(id, node)| {
             let Operator::Upsert(upsert) = &node.operator else { return None };
-            upsert.row(&*self.store, id, key).ok()
+            read(upsert, id)
         })?;
         let is_intact = !self.store.is_damaged() && self.status.lock().clear_count == clear_count;
         is_intact.then_some((row, frontier))

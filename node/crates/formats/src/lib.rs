@@ -29,5 +29,6 @@ pub mod suggest;
 pub mod time_fields;
 pub mod topic_settings;
 pub mod uuid;
+pub mod value;
 pub mod wire;
 pub mod zone;

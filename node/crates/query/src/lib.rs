@@ -68,6 +68,7 @@ pub use self::context::row_policy::subscription::SubscriptionFilter;
 pub use self::context::stored::{Followed, Found, StoredRows};
 pub use self::engine::Engine;
 pub use self::statements::load::Load;
+pub use self::statements::point::RowResult;
 pub use self::statements::table::guard::CheckedEvents;
 pub use self::transaction::{Kept, KeptCause, Savepoint, Transaction, WriteProgress, WriteState};
 pub use alluvium_sql::copy::{CopyBatch, CopyIn, CopyOut, CopyRows};

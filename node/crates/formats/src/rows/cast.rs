@@ -48,7 +48,7 @@ pub(super) fn cast_column(array: &ArrayRef, column: &Column) -> CastResult {
 }
 
 /// Returns true for a `CHAR(n)` column of a primary key, whose spaces at the end do not count.
-pub(super) fn is_padded_key(column: &Column) -> bool {
+pub(crate) fn is_padded_key(column: &Column) -> bool {
     column.options.is_key
         && column.column_type == ColumnType::Text
         && matches!(column.options.declared, Some(DeclaredType::Char(_)))

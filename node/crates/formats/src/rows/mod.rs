@@ -48,6 +48,7 @@ pub use self::array::{BadArray, array_items};
 pub use self::bad_row::{BadRow, with_positions};
 pub use self::batches::{concat, keep};
 pub use self::cast::convert;
+pub(crate) use self::cast::is_padded_key;
 pub use self::cells::{BadValue, parse_texts, parse_texts_or_null};
 pub use self::checksum::Checksum;
 pub use self::conform::conform;
@@ -64,6 +65,7 @@ pub use self::items::{ROW_ITEMS_MAX, item_count};
 pub(crate) use self::json::parts as json_parts;
 pub use self::json::{decode_json, decode_json_joined, is_json};
 pub use self::names::{Match, Names};
+pub(crate) use self::payload::own_column_bytes;
 pub use self::payload::{
     CorruptPayload, PayloadReader, decode_any_payload, decode_payload, decode_sent_payload,
     encode_payload, own_bytes,

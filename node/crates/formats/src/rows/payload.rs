@@ -156,7 +156,7 @@ pub fn own_bytes(batch: &RecordBatch) -> usize {
     batch.columns().iter().map(own_column_bytes).sum()
 }
 
-fn own_column_bytes(column: &ArrayRef) -> usize {
+pub(crate) fn own_column_bytes(column: &ArrayRef) -> usize {
     let null_bytes = if column.null_count() == 0 { 0 } else { column.len().div_ceil(8) };
     if let Some(width) = column.data_type().primitive_width() {
         null_bytes + width * column.len()

@@ -93,6 +93,12 @@ impl Defaulted {
         self.always.iter().chain(&self.flagged).any(|column| columns[*column].draws())
     }
 
+    /// Returns true if a row may take a default or a generated value.
+    pub(crate) fn computes(&self, columns: &[Column]) -> bool {
+        let mut omitted = self.always.iter().chain(&self.flagged);
+        omitted.any(|column| columns[*column].options.computed.is_some())
+    }
+
     /// Marks the rows as stored ones, which are only deleted or copied.
     pub(crate) fn of_stored_rows(self) -> Defaulted {
         Defaulted { is_stored: true, ..self }

@@ -11,10 +11,12 @@ use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::routing::partition_of_hash;
 use alluvium_core::slice::Slice;
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_dataflow::copies::DataflowCopy;
 use alluvium_dataflow::maintainer::ends;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_formats::columns::log_type;
 use alluvium_formats::rows::key_hashes;
+use alluvium_formats::value::{self, Value};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::conform;
 use arrow::array::{Array, ArrayRef, AsArray, NullArray, RecordBatch, make_comparator};
@@ -35,6 +37,16 @@ const SEARCHED_EVENTS_MAX: u64 = 16_384;
 
 /// The most events by which a stored row may lag before it is worth reading again.
 const NEAR_EVENTS_MAX: u64 = 32;
+
+/// The place of the row that a key has at a frontier.
+enum Latest<'a> {
+    /// The copy has it, if there is one.
+    Stored,
+    /// The key has none.
+    Deleted,
+    /// The event at this index has written it.
+    Event(&'a RecordBatch, usize),
+}
 
 /// Returns the committed rows with some keys, in their order and with their hidden columns, and the
 /// frontier at which they were read. Returns `None` if the copy has to step.
@@ -98,14 +110,54 @@ pub(crate) fn stored_row(
     plan: &DataflowPlan,
     key: &[ArrayRef],
 ) -> Option<(RecordBatch, Frontier)> {
-    let table = &plan.streams[0];
+    let partition = partition_of(&plan.streams[0], key)?;
+    read_copy(context, plan, partition, |copy, plan| copy.row(plan, key))
+}
+
+/// Calls `read` with the copy that has the rows of a partition, and with its plan.
+fn read_copy<T>(
+    context: &Context,
+    plan: &DataflowPlan,
+    partition: PartitionNumber,
+    read: impl FnOnce(&DataflowCopy, &DataflowPlan) -> Option<T>,
+) -> Option<T> {
     let dataflows = context.host.dataflows()?;
-    let id = ViewId::of_table(table.id);
+    let id = ViewId::of_table(plan.streams[0].id);
     let Some(count) = context.divided_into(plan) else {
-        return dataflows.existing_copy(id)?.row(plan, key);
+        return read(&*dataflows.existing_copy(id)?, plan);
     };
-    let slice = Slice { count, partition: PartitionNumber(partition_of(table, key)?.0 % count) };
-    dataflows.existing_shard(id, slice.shard())?.row(&*plan.slices.as_ref()?.get(slice).ok()?, key)
+    let slice = Slice { count, partition: PartitionNumber(partition.0 % count) };
+    read(&*dataflows.existing_shard(id, slice.shard())?, &*plan.slices.as_ref()?.get(slice).ok()?)
+}
+
+/// Returns the own columns of the row that a key has at `frontier`, if it has one. Returns `None`
+/// if the copy has to step, or a column is not plain.
+pub(crate) async fn values_at(
+    context: &Context,
+    plan: &DataflowPlan,
+    key: &[Value],
+    frontier: &Frontier,
+) -> Option<Option<Vec<Value>>> {
+    let table = &plan.streams[0];
+    let key_columns = || table.definition.partition_by.iter().copied().zip(key);
+    let schema = plan.graph.output.schema();
+    if !key_columns().all(|(column, value)| value.has_type(schema.field(column).data_type())) {
+        return None;
+    }
+    let partition = partition_of_values(table, key)?;
+    let (stored, applied) =
+        read_copy(context, plan, partition, |copy, plan| copy.values(plan, key))?;
+    let (tail, range) = pin_unapplied(context, table, partition, &applied, frontier).await?;
+    let has_key = |events: &RecordBatch, row| {
+        key_columns().all(|(column, value)| value.is_at(events.column(column), row))
+    };
+    Some(match latest(table, &tail, range, |events| Some(move |row| has_key(events, row)))? {
+        Latest::Stored => stored,
+        Latest::Deleted => None,
+        Latest::Event(events, row) => {
+            Some(value::row_of(events, row, event_columns(table).deleted))
+        }
+    })
 }
 
 /// Returns true if `applied` lacks only a few events of `frontier`.
@@ -125,7 +177,33 @@ pub(crate) async fn row_at(
     frontier: &Frontier,
 ) -> Option<RecordBatch> {
     let table = &plan.streams[0];
-    let partition = partition_of(table, key)?;
+    let (tail, range) =
+        pin_unapplied(context, table, partition_of(table, key)?, applied, frontier).await?;
+    let matcher = |events: &RecordBatch| {
+        let comparators = table.definition.partition_by.iter().zip(key).map(|(column, value)| {
+            make_comparator(events.column(*column), value, SortOptions::default()).ok()
+        });
+        let comparators = comparators.collect::<Option<Vec<_>>>()?;
+        Some(move |row| comparators.iter().all(|compare| compare(row, 0).is_eq()))
+    };
+    match latest(table, &tail, range, matcher)? {
+        Latest::Stored => Some(stored),
+        Latest::Deleted => Some(RecordBatch::new_empty(stored.schema())),
+        Latest::Event(events, row) => {
+            row_of_event(table, &events.slice(row, 1), stored.schema_ref())
+        }
+    }
+}
+
+/// Pins the events of a partition that a copy at `applied` may lack or have in excess of
+/// `frontier`. Also returns the offsets that it may lack.
+async fn pin_unapplied(
+    context: &Context,
+    table: &Stream,
+    partition: PartitionNumber,
+    applied: &Frontier,
+    frontier: &Frontier,
+) -> Option<(Vec<TailPin>, Range<Offset>)> {
     let end = *frontier.0.get(&partition)?;
 
     // Around a growth, the last event of the key may be in another partition.
@@ -144,11 +222,16 @@ pub(crate) async fn row_at(
     }
     let start = applied.min(end);
     let tail = context.host.pin_tail(table, partition, start, applied.max(end)).await?;
-    latest_row(table, key, stored, &tail, start..end)
+    Some((tail, start..end))
+}
+
+/// Returns the partition of a key, unless one of its values is not plain.
+pub(crate) fn partition_of_values(table: &Stream, key: &[Value]) -> Option<PartitionNumber> {
+    Some(partition_of_hash(value::key_hash(key)?, table.definition.routed_partitions()))
 }
 
 /// Returns the partition of the first of some keys.
-pub(crate) fn partition_of(table: &Stream, keys: &[ArrayRef]) -> Option<PartitionNumber> {
+fn partition_of(table: &Stream, keys: &[ArrayRef]) -> Option<PartitionNumber> {
     let definition = &table.definition;
     let keys = keys.iter().zip(&definition.partition_by).map(|(values, column)| {
         with_type(values, &log_type(&definition.schema.columns()[*column].column_type))
@@ -158,7 +241,7 @@ pub(crate) fn partition_of(table: &Stream, keys: &[ArrayRef]) -> Option<Partitio
 }
 
 /// Casts values. Unlike [`cast`], it allocates nothing if they have the type already.
-pub(crate) fn with_type(values: &ArrayRef, data_type: &DataType) -> Option<ArrayRef> {
+fn with_type(values: &ArrayRef, data_type: &DataType) -> Option<ArrayRef> {
     if values.data_type() == data_type {
         Some(Arc::clone(values))
     } else {
@@ -166,49 +249,45 @@ pub(crate) fn with_type(values: &ArrayRef, data_type: &DataType) -> Option<Array
     }
 }
 
-/// Returns the row of a key at the end of `range`. `stored` includes the events before its start,
-/// and perhaps later ones of `tail`.
-fn latest_row(
+/// Finds the row of a key at the end of `range`. The stored one includes the events before its
+/// start, and perhaps later ones of `tail`. `matcher` returns a test for the key in some events.
+fn latest<'a, HasKey: Fn(usize) -> bool>(
     table: &Stream,
-    key: &[ArrayRef],
-    stored: RecordBatch,
-    tail: &[TailPin],
+    tail: &'a [TailPin],
     range: Range<Offset>,
-) -> Option<RecordBatch> {
-    let snapshot = event_columns(table).snapshot;
+    matcher: impl Fn(&'a RecordBatch) -> Option<HasKey>,
+) -> Option<Latest<'a>> {
+    let at = event_columns(table);
     let mut has_later_event = false;
     for TailPin { first, rows: events } in tail.iter().rev() {
-        let comparators = table.definition.partition_by.iter().zip(key).map(|(column, value)| {
-            make_comparator(events.column(*column), value, SortOptions::default()).ok()
-        });
-        let comparators = comparators.collect::<Option<Vec<_>>>()?;
+        let has_key = matcher(events)?;
         let skipped = to_usize(range.start.0.saturating_sub(first.0));
         for row in (skipped..events.num_rows()).rev() {
             // An event of a snapshot only repeats a row.
-            let has_key = comparators.iter().all(|compare| compare(row, 0).is_eq());
-            if !has_key || events.column(snapshot).is_valid(row) {
+            if !has_key(row) || events.column(at.snapshot).is_valid(row) {
                 continue;
             }
-            if first.advance(row as u64) < range.end {
-                return row_after(table, &events.slice(row, 1), stored.schema_ref());
+            if range.end <= first.advance(row as u64) {
+                has_later_event = true;
+                continue;
             }
-            has_later_event = true;
+            // The copy may have applied a conditional event or not, and a deleted row has no
+            // version that would tell.
+            if events.column(at.replaces).is_valid(row) {
+                return None;
+            }
+            let deleted = events.column(at.deleted).as_boolean();
+            let is_deletion = deleted.is_valid(row) && deleted.value(row);
+            return Some(if is_deletion { Latest::Deleted } else { Latest::Event(events, row) });
         }
     }
-    (!has_later_event).then_some(stored)
+    (!has_later_event).then_some(Latest::Stored)
 }
 
-/// Returns the row that an event in the scan schema leaves. Returns `None` for a conditional event:
-/// the copy may have applied it or not, and a deleted row has no version that would tell.
-fn row_after(table: &Stream, event: &RecordBatch, schema: &SchemaRef) -> Option<RecordBatch> {
-    let at = event_columns(table);
-    if event.column(at.replaces).is_valid(0) {
-        return None;
-    }
-    if event.column(at.deleted).as_boolean().true_count() != 0 {
-        return Some(RecordBatch::new_empty(Arc::clone(schema)));
-    }
+/// Returns the row that an event in the scan schema writes.
+fn row_of_event(table: &Stream, event: &RecordBatch, schema: &SchemaRef) -> Option<RecordBatch> {
     // The hidden columns are the partition, the offset, and a time that a table does not keep.
+    let at = event_columns(table);
     let mut columns = event.columns()[..at.deleted].to_vec();
     columns.extend_from_slice(&event.columns()[at.offset - 1..=at.offset]);
     columns.push(Arc::new(NullArray::new(1)));

@@ -7,9 +7,12 @@
 
 use std::sync::Arc;
 
+use alluvium_core::meta::access::{RowCommand, RowsVisible};
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns;
+use alluvium_formats::value::rules::{has_plain_rules, is_complete};
+use alluvium_formats::value::{Value, row_bytes};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::names::folded_parts;
 use alluvium_sql::parser::parameters::Parameter;
@@ -19,11 +22,11 @@ use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use chrono::Datelike;
 use chrono::{DateTime, NaiveDate, NaiveDateTime, Utc};
 use datafusion::common::ScalarValue;
-use datafusion::sql::sqlparser::ast::{self, Expr, SetExpr, Value};
+use datafusion::sql::sqlparser::ast::{self, Expr, SetExpr};
 
 use super::appends::Appends;
 use super::insert_columns::Defaulted;
-use super::{Context, QueryResult};
+use super::{Context, QueryResult, staging};
 use crate::output;
 
 /// An `INSERT` into a stream or table, for the parameter types that it was built with.
@@ -34,6 +37,8 @@ pub(crate) struct InsertTemplate {
     schema: SchemaRef,
     /// The type of each column of `schema`, and its cell in each row.
     columns: Vec<(ColumnType, Vec<Cell>)>,
+    /// True if the statement has one row, for which the only rule is NOT NULL.
+    is_plain: bool,
 }
 
 /// The source of a value.
@@ -74,7 +79,13 @@ impl Context {
             fields.push(Field::new(name, columns::log_type(&column_type), true));
             columns.push((column_type, cells));
         }
-        Some(InsertTemplate { stream, defaulted, schema: Arc::new(Schema::new(fields)), columns })
+        let visible = self.rights().new_rows(&stream.definition.name, RowCommand::Insert);
+        let is_plain = rows.len() == 1
+            && visible == RowsVisible::All
+            && has_plain_rules(&stream.definition.schema)
+            && !defaulted.computes(own);
+        let schema = Arc::new(Schema::new(fields));
+        Some(InsertTemplate { stream, defaulted, schema, columns, is_plain })
     }
 }
 
@@ -92,11 +103,30 @@ impl InsertTemplate {
         context: &Context,
         parameters: &[Parameter],
     ) -> Result<Option<QueryResult>, SqlError> {
+        if context.transaction.is_none()
+            && let Some(row) = self.plain_row(parameters)
+        {
+            context.host.pace(&context.user(), row_bytes(&row)).await;
+            staging::record_direct_write(context);
+            let (frontier, notices) = context.host.append_row(&self.stream, row).await?;
+            let as_of = vec![(self.stream.definition.name.clone(), frontier)];
+            return Ok(Some(QueryResult { notices, ..QueryResult::inserted(1, as_of)? }));
+        }
         let Some(rows) = self.rows(parameters) else { return Ok(None) };
         let mut appends = Appends::new(context, &self.stream, self.defaulted.clone());
         appends.append_all(output::ready(vec![rows])).await?;
         let (count, as_of, notices) = appends.finish();
         Ok(Some(QueryResult { notices, ..QueryResult::inserted(count, as_of)? }))
+    }
+
+    /// Returns the only row of the statement, if it can be stored as it is.
+    pub(crate) fn plain_row(&self, parameters: &[Parameter]) -> Option<Vec<Value>> {
+        let now = self.is_plain.then(|| Utc::now().timestamp_micros())?;
+        let cells = self.columns.iter();
+        let row =
+            cells.map(|(column_type, cells)| cells[0].bind_value(column_type, parameters, now));
+        row.collect::<Option<Vec<_>>>()
+            .filter(|row| is_complete(&self.stream.definition.schema, row))
     }
 
     pub(crate) fn has_one_row(&self) -> bool {
@@ -140,6 +170,31 @@ impl Cell {
         }
     }
 
+    /// Like [`Cell::bind`].
+    pub(crate) fn bind_value(
+        &self,
+        column_type: &ColumnType,
+        parameters: &[Parameter],
+        now: i64,
+    ) -> Option<Value> {
+        Some(match self.bind(column_type, parameters, now)? {
+            ScalarValue::Boolean(Some(flag)) => Value::Boolean(flag),
+            ScalarValue::Int16(Some(number)) => Value::SmallInt(number),
+            ScalarValue::Int32(Some(number)) => Value::Integer(number),
+            ScalarValue::Int64(Some(number)) => Value::BigInt(number),
+            ScalarValue::Float32(Some(number)) => Value::Real(number),
+            ScalarValue::Float64(Some(number)) => Value::Double(number),
+            ScalarValue::Decimal128(Some(units), precision, scale) => {
+                Value::Numeric(units, precision, scale)
+            }
+            ScalarValue::Utf8(Some(text)) => Value::Text(text),
+            ScalarValue::Date32(Some(days)) => Value::Date(days),
+            ScalarValue::TimestampMicrosecond(Some(micros), None) => Value::Timestamp(micros),
+            ScalarValue::TimestampMicrosecond(Some(micros), Some(_)) => Value::TimestampTz(micros),
+            other => other.is_null().then_some(Value::Null)?,
+        })
+    }
+
     /// Returns the value that a column must equal, unless it is null or unusual.
     pub(crate) fn bind_key(
         &self,
@@ -167,7 +222,7 @@ impl Cell {
             return (is_now && is_utc).then_some(Cell::Now);
         };
         let text = match (&literal.value, column_type) {
-            (Value::Placeholder(name), _) => {
+            (ast::Value::Placeholder(name), _) => {
                 let index = name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?;
                 let given = &parameters.get(index)?.column_type;
                 let fits = given == column_type
@@ -176,11 +231,11 @@ impl Cell {
                         && matches!(column_type, ColumnType::Uuid | ColumnType::Date));
                 return fits.then_some(Cell::Parameter(index));
             }
-            (Value::Null, _) => None,
-            (Value::Boolean(flag), ColumnType::Boolean) => Some(if *flag { "t" } else { "f" }),
-            (Value::SingleQuotedString(text), ColumnType::Text)
+            (ast::Value::Null, _) => None,
+            (ast::Value::Boolean(flag), ColumnType::Boolean) => Some(if *flag { "t" } else { "f" }),
+            (ast::Value::SingleQuotedString(text), ColumnType::Text)
             | (
-                Value::Number(text, _),
+                ast::Value::Number(text, _),
                 ColumnType::SmallInt | ColumnType::Integer | ColumnType::BigInt,
             ) => Some(text.as_str()),
             _ => return None,

@@ -6,7 +6,7 @@ use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Frontier;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::tag::CommandTag;
-use arrow::array::{Int64Array, RecordBatch};
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use futures::TryStreamExt;
 
@@ -76,8 +76,12 @@ impl QueryResult {
                 .with_metadata([(ROW_COUNT.into(), String::new())].into());
             Arc::new(Schema::new(vec![field]))
         });
-        let rows = Int64Array::from(vec![i64::try_from(count).unwrap_or(i64::MAX)]);
-        let batch = RecordBatch::try_new(Arc::clone(&SCHEMA), vec![Arc::new(rows)])
+        static ONE: LazyLock<ArrayRef> = LazyLock::new(|| Arc::new(Int64Array::from(vec![1])));
+        let rows = match count {
+            1 => Arc::clone(&ONE),
+            _ => Arc::new(Int64Array::from(vec![i64::try_from(count).unwrap_or(i64::MAX)])),
+        };
+        let batch = RecordBatch::try_new(Arc::clone(&SCHEMA), vec![rows])
             .map_err(|error| SqlError::internal(error.to_string()))?;
         Ok(QueryResult { as_of, ..QueryResult::of(batch, CommandTag::Insert(count)) })
     }

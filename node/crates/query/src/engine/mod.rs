@@ -143,6 +143,17 @@ impl Engine {
         statements::point::try_read(self.inner.context(), prepared, execution)
     }
 
+    /// Like [`Engine::try_read`], for a table whose values need no array and no cast to `schema`.
+    #[must_use]
+    pub fn try_read_row(
+        &self,
+        prepared: &PreparedPlan,
+        execution: Execution<'_>,
+        schema: &arrow::datatypes::Schema,
+    ) -> Option<crate::RowResult> {
+        statements::point::try_read_row(self.inner.context(), prepared, execution, schema)
+    }
+
     /// Parses and authorizes a `COPY … FROM STDIN` statement.
     pub fn copy_in(&self, sql: &str) -> Result<CopyIn, SqlError> {
         self.inner.copy_in(sql)

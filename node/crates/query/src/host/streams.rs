@@ -7,7 +7,9 @@ use alluvium_core::slice::Slice;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_dataflow::pins::{PartitionPin, TailPin};
+use alluvium_formats::columns::log_schema;
 use alluvium_formats::rows::BadRow;
+use alluvium_formats::value::{Value, batch_of};
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 
@@ -126,6 +128,18 @@ pub trait StreamHost: Send + Sync {
     /// Appends rows in the stream's log schema (see `alluvium_formats::columns`). Returns once they
     /// are durable and applied.
     async fn append(&self, stream: &Stream, rows: RecordBatch) -> Result<Frontier, HostError>;
+
+    /// Like [`StreamHost::append`], for one valid row. Also returns the warnings for its client.
+    async fn append_row(
+        &self,
+        stream: &Stream,
+        row: Vec<Value>,
+    ) -> Result<(Frontier, Vec<String>), HostError> {
+        let rows = batch_of(&log_schema(&stream.definition.schema), &[&row]);
+        let rows = rows.map_err(|error| HostError::Invalid { reason: error.to_string() })?;
+        let notices = Vec::from_iter(self.append_notice(stream, &rows));
+        Ok((self.append(stream, rows).await?, notices))
+    }
 
     /// Appends events to one partition of a table exactly as they are, and returns the offset after
     /// them once they are durable and applied.

@@ -19,6 +19,8 @@ use alluvium_core::partition::PartOutcome;
 use alluvium_core::stream::Frontier;
 use alluvium_core::stream::StreamDefinition;
 use alluvium_formats::rows::{self, InvalidRows};
+use alluvium_formats::value::{self, Value};
+use arrow::datatypes::SchemaRef;
 use arrow::record_batch::RecordBatch;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -73,6 +75,8 @@ pub enum SmallRows {
     ArrowIpc(Bytes),
     /// Valid rows in the log schema of the stream.
     Decoded(RecordBatch),
+    /// One such row.
+    Values(Vec<Value>),
 }
 
 type Reply = oneshot::Sender<Result<AppendAck, AppendError>>;
@@ -175,6 +179,7 @@ impl Driver {
     fn decode(&self, taken: Vec<SmallAppend>) -> Option<(RecordBatch, Vec<Sender>, Permit)> {
         let (mut json, mut ipc) = (Bodies::default(), Bodies::default());
         let mut decoded = Decoded::default();
+        let mut values = Vec::new();
         let mut permits: Option<OwnedSemaphorePermit> = None;
         for SmallAppend { rows, permit, reply, span: _ } in taken {
             match &mut permits {
@@ -188,12 +193,17 @@ impl Driver {
                     decoded.add(batch, reply);
                     continue;
                 }
+                SmallRows::Values(row) => {
+                    values.push((row, reply));
+                    continue;
+                }
             };
             bodies.bytes.push(bytes);
             bodies.replies.push(reply);
         }
         let schema = &self.stream.stream.definition.schema;
         let log = &self.stream.log_schema;
+        decoded.add_values(log, values);
         json.decode(
             |bodies| rows::decode_json_joined(schema, log, bodies),
             |body| rows::decode_json(schema, log, &body),
@@ -298,6 +308,25 @@ impl Decoded {
             self.batches.push(batch);
         }
         has_room
+    }
+
+    /// Adds one batch for senders of one row each, or rejects them all.
+    fn add_values(&mut self, log: &SchemaRef, values: Vec<(Vec<Value>, Reply)>) {
+        if values.is_empty() {
+            return;
+        }
+        let batch = value::batch_of(log, &Vec::from_iter(values.iter().map(|(row, _)| &row[..])));
+        let is_taken = batch.map(|batch| self.take(batch));
+        for (_, reply) in values {
+            match &is_taken {
+                Ok(true) => self.senders.push(Sender { reply, row_count: 1 }),
+                Ok(false) => refuse(reply),
+                // The caller may have gone away.
+                Err(error) => drop(
+                    reply.send(Err(InvalidRows::Malformed { reason: error.to_string() }.into())),
+                ),
+            }
+        }
     }
 
     /// Adds the rows of one sender, or rejects them.

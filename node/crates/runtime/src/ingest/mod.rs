@@ -234,7 +234,7 @@ impl Ingest {
         permit: OwnedSemaphorePermit,
     ) -> Result<AppendAck, AppendError> {
         let (reply, answer) = oneshot::channel();
-        let is_statement = matches!(rows, SmallRows::Decoded(_));
+        let is_statement = matches!(rows, SmallRows::Decoded(_) | SmallRows::Values(_));
         let small = SmallAppend { rows, permit, reply, span: trace::current() };
         let outcome = match batcher::join(stream, &self.metrics, small) {
             // A statement is polled until it ends, so it can drive its batch and wake no thread.

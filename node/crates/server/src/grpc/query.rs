@@ -203,7 +203,7 @@ pub(super) fn timeout(requested_ms: u32, max: Duration) -> Duration {
 
 /// Sends the schema, the rows and the summary of a result, each in the message that `wrap` builds.
 pub(super) async fn encode<M>(
-    RunningStatement { schema, as_of, tag, notices, mut batches }: RunningStatement,
+    RunningStatement { schema, as_of, tag, notices, mut batches, .. }: RunningStatement,
     watch: Stopwatch,
     parts: &mpsc::Sender<Result<M, Status>>,
     wrap: fn(proto::QueryResponse) -> M,

@@ -191,7 +191,7 @@ pub(super) async fn json_result(
     sql: &str,
     bytes_max: usize,
 ) -> Result<Option<String>, Failure> {
-    let RunningStatement { schema, as_of, tag, notices, mut batches } = running;
+    let RunningStatement { schema, as_of, tag, notices, mut batches, .. } = running;
     let columns: Vec<Value> = schema.fields().iter().map(|field| column(field)).collect();
     let mut rows = Vec::new();
     let mut printer = Printer::new(Format::NdJson, schema);
@@ -333,6 +333,7 @@ mod tests {
 
     fn running(notices: &[&str]) -> RunningStatement {
         RunningStatement {
+            row: None,
             schema: Arc::new(arrow::datatypes::Schema::empty()),
             as_of: Vec::new(),
             tag: alluvium_query::CommandTag::Select,

@@ -4,6 +4,7 @@ use alluvium_formats::calendar::MICROS_PER_DAY;
 use alluvium_formats::postgres::numbers;
 use alluvium_formats::postgres::types::{JSONB, PG_TYPES, PgType, UUID, pg_type};
 use alluvium_formats::uuid::Uuid;
+use alluvium_formats::value::Value;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{
     DataType, Date32Type, Decimal128Type, Decimal256Type, DecimalType, Field, Float16Type,
@@ -74,12 +75,28 @@ impl Columns {
 
     /// Writes a `DataRow`.
     pub fn row(&self, batch: &RecordBatch, row: usize, style: &Style, out: &mut Backend) {
+        let columns = batch.columns().iter();
+        self.put_row(columns.map(|column| nullable_cell(column, row)), style, out);
+    }
+
+    /// Like [`Columns::row`].
+    pub fn row_of_values(&self, row: &[Value], style: &Style, out: &mut Backend) {
+        self.put_row(row.iter().map(cell_of_value), style, out);
+    }
+
+    fn put_row<'a>(
+        &self,
+        cells: impl ExactSizeIterator<Item = Option<Cell<'a>>>,
+        style: &Style,
+        out: &mut Backend,
+    ) {
         out.message(b'D', |body| {
-            body.put_u16(u16::try_from(batch.num_columns()).unwrap_or(u16::MAX));
-            for (place, column) in batch.columns().iter().enumerate() {
+            body.put_u16(u16::try_from(cells.len()).unwrap_or(u16::MAX));
+            for (place, cell) in cells.enumerate() {
                 let at = body.len();
                 body.put_i32(-1);
-                if self.put_value(place, column, row, style, body) {
+                if let Some(cell) = cell {
+                    self.put_cell(place, &cell, style, body);
                     let length = i32::try_from(body.len() - at - 4).unwrap_or(i32::MAX);
                     body[at..at + 4].copy_from_slice(&length.to_be_bytes());
                 }
@@ -96,15 +113,14 @@ impl Columns {
         style: &Style,
         out: &mut BytesMut,
     ) -> bool {
-        if column.is_null(row) || *column.data_type() == DataType::Null {
-            return false;
-        }
-        let cell = cell(column.as_ref(), row);
+        nullable_cell(column, row).inspect(|cell| self.put_cell(place, cell, style, out)).is_some()
+    }
+
+    fn put_cell(&self, place: usize, cell: &Cell<'_>, style: &Style, out: &mut BytesMut) {
         match self.formats[place] {
-            Format::Text => text(&cell, style, out),
-            Format::Binary => binary(&cell, self.types[place].oid, style, out),
+            Format::Text => text(cell, style, out),
+            Format::Binary => binary(cell, self.types[place].oid, style, out),
         }
-        true
     }
 
     /// Describes the columns as other types with the same encodings.
@@ -141,6 +157,30 @@ enum Cell<'a> {
     /// A struct, or a list of lists or structs, as the only element of an array.
     Json(ArrayRef),
     Other(String),
+}
+
+fn cell_of_value(value: &Value) -> Option<Cell<'_>> {
+    Some(match value {
+        Value::Null => return None,
+        Value::Boolean(flag) => Cell::Bool(*flag),
+        Value::SmallInt(number) => Cell::Int((*number).into()),
+        Value::Integer(number) => Cell::Int((*number).into()),
+        Value::BigInt(number) => Cell::Int(*number),
+        Value::Real(number) => Cell::Real(*number),
+        Value::Double(number) => Cell::Double(*number),
+        &Value::Numeric(units, precision, scale) => {
+            Cell::Numeric(Decimal128Type::format_decimal(units, precision, scale))
+        }
+        Value::Text(text) => Cell::Text(text),
+        Value::Date(days) => Cell::Date(*days),
+        Value::Timestamp(micros) => Cell::Timestamp(*micros),
+        Value::TimestampTz(micros) => Cell::TimestampTz(*micros),
+        Value::Other(array) => cell(array, 0),
+    })
+}
+
+fn nullable_cell(array: &dyn Array, row: usize) -> Option<Cell<'_>> {
+    (array.is_valid(row) && *array.data_type() != DataType::Null).then(|| cell(array, row))
 }
 
 fn cell(array: &dyn Array, row: usize) -> Cell<'_> {

@@ -38,7 +38,9 @@ use alluvium_core::ids::PartitionNumber;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::partition::{ProducerSequence, RECENT_BATCHES_MAX};
 use alluvium_core::stream::Stream;
-use alluvium_formats::rows::{self, BadRow, Sifted};
+use alluvium_formats::columns::log_schema;
+use alluvium_formats::rows::{self, BadRow, InvalidRows, Sifted};
+use alluvium_formats::value::{self, Value};
 use alluvium_query::rights::Rights;
 use alluvium_query::{Engine, ErrorKind, SqlError};
 use alluvium_runtime::error::{AppendError, RETRY_AFTER};
@@ -360,12 +362,31 @@ impl AppendService {
             let name = &served.stream.definition.name;
             return self.append_internal(name, ClientRows::Rows(batch)).await;
         }
-        let permit = self.admit_statement(&batch).await?;
+        let permit = self.admit_statement(rows::own_bytes(&batch)).await?;
         if batch.num_rows() != 0 && rows::own_bytes(&batch) <= SMALL_BYTES_MAX {
             let permit = Arc::into_inner(permit).expect("a new permit is not shared");
             return self.ingest.append_small(&served, SmallRows::Decoded(batch), permit).await;
         }
         self.ingest.split(served, None, batch).hand_over(permit)?.acknowledged(None).await
+    }
+
+    /// Like [`Self::append_inserted`], for one row.
+    pub(crate) async fn append_inserted_row(
+        &self,
+        planned: &Stream,
+        served: Arc<ServedStream>,
+        row: Vec<Value>,
+    ) -> Result<AppendAck, AppendError> {
+        let byte_count = value::row_bytes(&row);
+        if SMALL_BYTES_MAX < byte_count || served.stream.definition != planned.definition {
+            let batch = value::batch_of(&log_schema(&planned.definition.schema), &[&row]);
+            let batch =
+                batch.map_err(|error| InvalidRows::Malformed { reason: error.to_string() })?;
+            return Box::pin(self.append_inserted(planned, served, batch)).await;
+        }
+        let permit = self.admit_statement(byte_count).await?;
+        let permit = Arc::into_inner(permit).expect("a new permit is not shared");
+        self.ingest.append_small(&served, SmallRows::Values(row), permit).await
     }
 
     /// Waits for capacity and appends events of a table that the engine has built and routed. They
@@ -376,14 +397,13 @@ impl AppendService {
         partition: PartitionNumber,
         events: RecordBatch,
     ) -> Result<AppendAck, AppendError> {
-        let permit = self.admit_statement(&events).await?;
+        let permit = self.admit_statement(rows::own_bytes(&events)).await?;
         self.ingest.place(table, partition, events)?.hand_over(permit)?.acknowledged(None).await
     }
 
     /// Waits for capacity like [`Self::append_waiting`], and briefly for disk space, because a
     /// statement that fails midway cannot be repeated.
-    async fn admit_statement(&self, rows: &RecordBatch) -> Result<Permit, AppendError> {
-        let byte_count = rows::own_bytes(rows);
+    async fn admit_statement(&self, byte_count: usize) -> Result<Permit, AppendError> {
         loop {
             match self.admit_patiently(&Caller::Unrestricted, byte_count).await {
                 Ok(permit) => {

@@ -7,6 +7,7 @@ use alluvium_core::slice::Slice;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_formats::rows::BadRow;
+use alluvium_formats::value::Value;
 use alluvium_query::host::{
     Freshness, HostError, PartitionPin, RemotePartition, StreamHost, TailPin, Workers,
 };
@@ -170,6 +171,15 @@ impl StreamHost for NodeHost {
         // `INSERT` has already been charged to the user's quota by `pace`.
         let ack = self.appends.append_inserted(stream, self.served(stream)?, rows).await;
         Ok(ack.map_err(append_error)?.frontier)
+    }
+
+    async fn append_row(
+        &self,
+        stream: &Stream,
+        row: Vec<Value>,
+    ) -> Result<(Frontier, Vec<String>), HostError> {
+        let ack = self.appends.append_inserted_row(stream, self.served(stream)?, row).await;
+        ack.map(|ack| (ack.frontier, ack.notices)).map_err(append_error)
     }
 
     async fn append_to(

@@ -3,8 +3,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use alluvium_base::clock::Stopwatch;
+use alluvium_formats::value::row_bytes;
 use alluvium_query::host::Freshness;
-use alluvium_query::{Execution, QueryResult};
+use alluvium_query::{CommandTag, Execution, QueryResult, RowResult};
+use arrow::datatypes::SchemaRef;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
 
@@ -34,19 +36,39 @@ impl StatementService {
             settings: &request.requester.settings,
         };
 
+        let read = || {
+            if let Some(told) = request.told.as_ref().filter(|_| request.takes_values)
+                && let Some(result) = self.engine.try_read_row(prepared, execution, told)
+            {
+                return Some(deliver_row(told, permit, result));
+            }
+            Some(deliver(request, permit, self.engine.try_read(prepared, execution)?))
+        };
+
         // A panic must not end the session.
-        let result =
-            catch_unwind(AssertUnwindSafe(|| self.engine.try_read(prepared, execution))).ok()??;
-        self.guard.audit().statement(
-            &request.requester,
-            request.protocol,
-            &request.sql,
-            Ok(result.tag),
-        );
-        let delivered = deliver(request, permit, result);
+        let delivered = catch_unwind(AssertUnwindSafe(read)).ok()??;
+        let StatementRequest { requester, protocol, sql, .. } = request;
+        self.guard.audit().statement(requester, *protocol, sql, Ok(CommandTag::Select));
         self.metrics.query_completed(delivered.is_ok(), watch.elapsed());
         Some(delivered)
     }
+}
+
+fn deliver_row(
+    schema: &SchemaRef,
+    permit: &StatementPermit,
+    RowResult { row, notices }: RowResult,
+) -> Result<RunningStatement, StatementError> {
+    row.iter().try_for_each(|row| permit.count(1, row_bytes(row)))?;
+    let (schema, (_, batches)) = (SchemaRef::clone(schema), mpsc::channel(1));
+    Ok(RunningStatement {
+        schema,
+        as_of: Vec::new(),
+        tag: CommandTag::Select,
+        notices,
+        row,
+        batches,
+    })
 }
 
 fn deliver(
@@ -66,6 +88,7 @@ fn deliver(
         as_of: result.as_of,
         tag: result.tag,
         notices: result.notices,
+        row: None,
         batches,
     })
 }

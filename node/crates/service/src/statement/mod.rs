@@ -29,6 +29,7 @@ use alluvium_core::meta::access::Quota;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Frontier;
+use alluvium_formats::value::Value;
 use alluvium_query::host::Freshness;
 use alluvium_query::rights::Rights;
 use alluvium_query::{
@@ -99,6 +100,8 @@ pub struct StatementRequest {
     /// True to return the plan's own schema, with its NOT NULL columns. Protocols that describe a
     /// result before they run it cannot use this, because optimization changes nullability.
     pub exact_schema: bool,
+    /// True if the protocol handler takes [`RunningStatement::row`], and needs no frontier.
+    pub takes_values: bool,
     /// The protocol over which the request arrived.
     pub protocol: Protocol,
     /// The client that sent the request.
@@ -124,6 +127,7 @@ impl StatementRequest {
             timeout: None,
             told: None,
             exact_schema: false,
+            takes_values: false,
             protocol,
             requester,
             transaction: None,
@@ -143,6 +147,9 @@ pub struct RunningStatement {
     pub tag: CommandTag,
     /// Warnings for the user about the result.
     pub notices: Vec<String>,
+    /// The only row of the result, if the request [takes values](StatementRequest::takes_values)
+    /// and no batch was built.
+    pub row: Option<Vec<Value>>,
     /// The rows of the result. An error is always the last item.
     pub batches: mpsc::Receiver<Result<RecordBatch, StatementError>>,
 }
@@ -284,7 +291,7 @@ impl StatementService {
         async move {
             let ResultHeader { schema, as_of, tag, notices } =
                 begun.await.unwrap_or_else(|_| Err(completion::aborted()))?;
-            Ok(RunningStatement { schema, as_of, tag, notices, batches })
+            Ok(RunningStatement { schema, as_of, tag, notices, row: None, batches })
         }
     }
 

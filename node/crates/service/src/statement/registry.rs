@@ -118,10 +118,15 @@ impl StatementPermit {
 
     /// Counts a batch of the result. Fails if the result exceeds the node's row or byte limit.
     pub fn give(&self, batch: &RecordBatch) -> Result<(), SqlError> {
+        self.count(batch.num_rows(), own_bytes(batch))
+    }
+
+    /// Like [`StatementPermit::give`], for rows of this total size.
+    pub(super) fn count(&self, row_count: usize, byte_count: usize) -> Result<(), SqlError> {
         let Limits { result_rows, result_bytes, .. } = self.statements.limits;
         for (given, more, max, what) in [
-            (&self.info.rows, batch.num_rows() as u64, result_rows, "rows"),
-            (&self.info.bytes, own_bytes(batch) as u64, result_bytes, "bytes"),
+            (&self.info.rows, row_count as u64, result_rows, "rows"),
+            (&self.info.bytes, byte_count as u64, result_bytes, "bytes"),
         ] {
             if max < given.fetch_add(more, Ordering::Relaxed) + more {
                 let reason = format!(

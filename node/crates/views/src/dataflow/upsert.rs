@@ -24,7 +24,7 @@ use super::codec::{KeyCodec, RowCodec, ascending};
 use super::context::{Context, StepError};
 use super::fingerprint::{column_text, keys_text};
 use super::replaced::{self, Replaced};
-use super::state::{Space, StorageError, Stored, Writes};
+use super::state::{Space, StorageError, Stored, Writes, prefix_of};
 use crate::fingerprint::list;
 
 /// The positions of the columns that say what an event of a table does.
@@ -116,6 +116,29 @@ impl Upsert {
         let entry = Space::new(stored, node, 0).get(&[key.get(0)])?.pop().flatten();
         let found = entry.as_deref().map(decode).transpose()?;
         Ok(self.output.decode(found.map(|(_, row)| row))?)
+    }
+
+    /// Like [`Upsert::row`], for a key and a row in Arrow's row format. The row has the columns of
+    /// [`Upsert::encoded_columns`].
+    ///
+    /// # Errors
+    /// Fails if the state cannot be read.
+    pub fn encoded_row(
+        &self,
+        stored: &dyn Stored,
+        node: u16,
+        key: &[u8],
+    ) -> Result<Option<Vec<u8>>, StepError> {
+        let key = [&prefix_of(node, 0), key].concat();
+        let Some(entry) = stored.get(&[&key])?.pop().flatten() else { return Ok(None) };
+        let (row, tail) = (decode(&entry)?.1, &self.output.all.tail);
+        Ok(Some(if tail.width() == 0 { row.to_vec() } else { tail.complete(row)? }))
+    }
+
+    /// Returns the index and the type of each output column, in the order of their encoding.
+    pub fn encoded_columns(&self) -> impl Iterator<Item = (usize, &DataType)> {
+        let columns = self.output.all.keys.iter().map(|(column, _)| *column);
+        columns.map(|column| (column, self.output.schema.field(column).data_type()))
     }
 
     /// Applies events, of which none may end a snapshot.

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 
 use self::range::RangeTemplate;
 use self::syntax::PlainQuery;
-use self::table::TableTemplate;
+use self::table::{Action, TableTemplate};
 use super::Context;
 use super::plan_cache::{CacheableQuery, CachedPlan, CatalogVersion, Key};
 use super::prepared_insert::InsertTemplate;
@@ -100,6 +100,13 @@ impl PreparedPlan {
         let kept = self.0.lock();
         let (key, version, plan) = kept.as_ref()?;
         key.is_of(execution).then(|| (version.clone(), Arc::clone(plan)))
+    }
+
+    /// Returns true if the kept plan, which may be outdated, selects the row of a key from a table.
+    pub(crate) fn reads_table(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(|(.., plan)| {
+            matches!(&**plan, PointPlan::Table(it) if matches!(it.action, Action::Select(..)))
+        })
     }
 
     pub(crate) fn set(&self, key: &Key, version: &CatalogVersion, plan: &Arc<PointPlan>) {

@@ -7,11 +7,11 @@ use alluvium_core::meta::access::{RowCommand, RowsVisible};
 use alluvium_core::meta::split_table_name;
 use alluvium_core::schema::Column;
 use alluvium_core::stream::Stream;
+use alluvium_formats::value::rules::{has_plain_rules, is_complete};
+use alluvium_formats::value::{Value, batch_of, is_plain};
 use alluvium_sql::names::{folded, folded_parts};
 use alluvium_sql::parser::parameters::Parameter;
-use alluvium_views::dataflow::conform;
-use arrow::array::{ArrayRef, RecordBatch, new_null_array};
-use arrow::compute::kernels::numeric;
+use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use chrono::Utc;
 use datafusion::sql::sqlparser::ast::{
@@ -38,6 +38,12 @@ pub(crate) struct TableTemplate {
     pub returned: Option<Vec<usize>>,
     /// The schema that the planner has given the result.
     pub schema: SchemaRef,
+    /// The log schema of the table.
+    pub events: SchemaRef,
+    /// The columns of its primary key in that schema.
+    pub key: SchemaRef,
+    /// True if the table's own columns all have plain values.
+    pub has_plain_values: bool,
     pub queue: WriteQueue,
 }
 
@@ -61,7 +67,6 @@ pub(crate) enum Conflict {
 /// The value of each column of the primary key.
 #[derive(Debug)]
 pub(crate) struct KeyTemplate {
-    schema: SchemaRef,
     cells: Vec<Cell>,
 }
 
@@ -73,6 +78,8 @@ pub(crate) struct RowTemplate {
     terms: Vec<Term>,
     /// The constants and parameters of the terms, each with the column whose type it takes.
     cells: Vec<(usize, Cell)>,
+    /// True if the only rule for the new row is NOT NULL.
+    is_plain: bool,
 }
 
 /// An expression whose operands have the type of its result. A left operand is a column, so the
@@ -95,49 +102,73 @@ enum Operand {
 }
 
 impl KeyTemplate {
-    /// Returns the key in the types of the log, unless a value is null or unusual.
-    pub fn bind(&self, table: &Stream, parameters: &[Parameter]) -> Option<RecordBatch> {
-        RecordBatch::try_new(Arc::clone(&self.schema), self.values(table, parameters)?).ok()
-    }
-
-    /// Returns the columns of [`KeyTemplate::bind`].
-    pub fn values(&self, table: &Stream, parameters: &[Parameter]) -> Option<Vec<ArrayRef>> {
+    /// Returns the values of the key, unless one is null or unusual.
+    pub fn bind(&self, table: &Stream, parameters: &[Parameter]) -> Option<Vec<Value>> {
         let columns = table.definition.schema.columns();
-        let cells = self.cells.iter().zip(&table.definition.partition_by);
-        cells.map(|(cell, key)| cell.bind_key(&columns[*key].column_type, parameters)).collect()
+        let values = self.cells.iter().zip(&table.definition.partition_by).map(|(cell, key)| {
+            let value = cell.bind_value(&columns[*key].column_type, parameters, 0)?;
+            (!matches!((cell, &value), (Cell::Now, _) | (_, Value::Null))).then_some(value)
+        });
+        values.collect()
     }
 }
 
 impl RowTemplate {
     /// Returns the values of the cells, unless one is unusual.
-    pub fn bind(&self, table: &Stream, parameters: &[Parameter]) -> Option<Vec<ArrayRef>> {
+    pub fn bind(&self, table: &Stream, parameters: &[Parameter]) -> Option<Vec<Value>> {
         let now = Utc::now().timestamp_micros();
         let columns = table.definition.schema.columns();
-        let values = self.cells.iter().map(|(column, cell)| {
-            cell.bind(&columns[*column].column_type, parameters, now)?.to_array().ok()
-        });
+        let values = self
+            .cells
+            .iter()
+            .map(|(column, cell)| cell.bind_value(&columns[*column].column_type, parameters, now));
         values.collect()
     }
 
     /// Computes the new row, given the values of the cells. Returns `None` after an overflow.
     pub fn evaluate(
         &self,
-        cells: &[ArrayRef],
-        existing: &RecordBatch,
-        proposed: &[ArrayRef],
-    ) -> Option<RecordBatch> {
+        cells: &[Value],
+        existing: &[Value],
+        proposed: &[Value],
+    ) -> Option<Vec<Value>> {
         let value = |operand: &Operand| match *operand {
-            Operand::Existing(column) => existing.column(column),
+            Operand::Existing(column) => &existing[column],
             Operand::Proposed(column) => &proposed[column],
             Operand::Cell(index) => &cells[index],
         };
-        let values = self.terms.iter().zip(self.schema.fields()).map(|(term, field)| match term {
-            Term::Copy(source) => Some(Arc::clone(value(source))),
-            Term::Add(left, right) => numeric::add(value(left), value(right)).ok(),
-            Term::Subtract(left, right) => numeric::sub(value(left), value(right)).ok(),
-            Term::Generated => Some(new_null_array(field.data_type(), 1)),
+        let values = self.terms.iter().map(|term| match term {
+            Term::Copy(source) => Some(value(source).clone()),
+            Term::Add(left, right) => compute(value(left), value(right), i64::checked_add),
+            Term::Subtract(left, right) => compute(value(left), value(right), i64::checked_sub),
+            Term::Generated => Some(Value::Null),
         });
-        conform(&self.schema, values.collect::<Option<_>>()?, 1).ok()
+        values.collect()
+    }
+
+    /// Returns true if a result of [`RowTemplate::evaluate`] can be stored as it is.
+    pub fn is_final(&self, table: &Stream, row: &[Value]) -> bool {
+        self.is_plain && is_complete(&table.definition.schema, row)
+    }
+
+    /// Returns such a result as a batch, to which the table's rules can be applied.
+    pub fn batch(&self, row: &[Value]) -> Option<RecordBatch> {
+        batch_of(&self.schema, &[row]).ok()
+    }
+}
+
+/// Applies an operation to integers of one type. Returns `None` if the result exceeds that type.
+fn compute(left: &Value, right: &Value, operation: fn(i64, i64) -> Option<i64>) -> Option<Value> {
+    match (left, right) {
+        (Value::Null, _) | (_, Value::Null) => Some(Value::Null),
+        (&Value::SmallInt(left), &Value::SmallInt(right)) => {
+            operation(left.into(), right.into())?.try_into().ok().map(Value::SmallInt)
+        }
+        (&Value::Integer(left), &Value::Integer(right)) => {
+            operation(left.into(), right.into())?.try_into().ok().map(Value::Integer)
+        }
+        (&Value::BigInt(left), &Value::BigInt(right)) => operation(left, right).map(Value::BigInt),
+        _ => None,
     }
 }
 
@@ -247,8 +278,7 @@ impl<'a> Scope<'a> {
             self.cell(value, *column)
         });
         let cells = cells.collect::<Option<_>>()?;
-        let schema = Arc::new(log_schema(&self.table).project(key).ok()?);
-        (equalities.len() == key.len()).then_some(KeyTemplate { schema, cells })
+        (equalities.len() == key.len()).then_some(KeyTemplate { cells })
     }
 
     /// Reads an `ON CONFLICT` that concerns only the primary key.
@@ -297,7 +327,9 @@ impl<'a> Scope<'a> {
         }
         let own = Vec::from_iter(0..terms.len());
         let schema = Arc::new(log_schema(&self.table).project(&own).ok()?);
-        Some(RowTemplate { schema, defaulted: Defaulted::generated(self.columns()), terms, cells })
+        let defaulted = Defaulted::generated(self.columns());
+        let is_plain = has_plain_rules(&self.table.definition.schema);
+        Some(RowTemplate { schema, defaulted, terms, cells, is_plain })
     }
 
     fn term(&self, expr: &Expr, target: usize, cells: &mut Vec<(usize, Cell)>) -> Option<Term> {
@@ -354,7 +386,13 @@ impl<'a> Scope<'a> {
     ) -> Option<TableTemplate> {
         let columns = self.names.selected(items.unwrap_or_default())?;
         let returned = items.is_some().then_some(columns);
+        let events = log_schema(&self.table);
+        let key = Arc::new(events.project(&self.table.definition.partition_by).ok()?);
+        let own = &events.fields()[..self.columns().len()];
         Some(TableTemplate {
+            has_plain_values: own.iter().all(|field| is_plain(field.data_type())),
+            events,
+            key,
             table: self.table,
             action,
             returned,

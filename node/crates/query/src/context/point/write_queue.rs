@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use alluvium_core::ids::PartitionNumber;
+use alluvium_formats::value::Value;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
-use arrow::array::RecordBatch;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -31,11 +31,10 @@ pub(crate) struct WriteQueue {
 pub(crate) struct QueuedWrite {
     pub context: Context,
     pub parameters: Vec<Parameter>,
-    /// The primary key, in the types of the log.
-    pub key: RecordBatch,
+    pub key: Vec<Value>,
     pub partition: PartitionNumber,
-    /// The event of an `INSERT`.
-    pub proposed: Option<RecordBatch>,
+    /// The row of an `INSERT`, to which the table's rules have been applied.
+    pub proposed: Option<Vec<Value>>,
     pub reply: oneshot::Sender<Outcome>,
 }
 

@@ -2,22 +2,22 @@
 //!
 //! The writes of a batch that fall into one partition form a *group*, which takes one request for
 //! locks and one entry of the log. Each sees the rows of those before it, and has its own event.
+//! A write that has no company is a group of one. Rows are [values](Value) until that entry is
+//! built.
 //!
 //! Invariant: a statement gets no error from its group, except that the commit is in doubt. After
-//! any other failure nothing is written, and it runs alone.
+//! any other failure nothing is written, and it runs in a transaction of its own.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::PartitionNumber;
-use alluvium_core::stream::{Frontier, Stream};
-use alluvium_formats::rows::own_bytes;
+use alluvium_core::stream::Frontier;
+use alluvium_formats::value::{Value, batch_of, row_bytes, row_format};
 use alluvium_sql::error::{ErrorKind, SqlError};
 use alluvium_sql::parser::parameters::Parameter;
-use arrow::array::{ArrayRef, RecordBatch, new_null_array};
-use arrow::compute::concat_batches;
-use arrow::datatypes::DataType;
+use arrow::array::RecordBatch;
 use futures::FutureExt;
 use futures::future::join_all;
 use tokio::sync::oneshot;
@@ -26,9 +26,9 @@ use super::table::Bound;
 use crate::context::point::table::{Action, Conflict, RowTemplate, TableTemplate};
 use crate::context::point::write_queue::{Outcome, QueuedWrite};
 use crate::context::{Context, QueryResult, keyed_rows};
-use crate::events::{self, Keys};
+use crate::events::Keys;
 use crate::host::Freshness;
-use crate::host::transactions::{Commit, LockOptions, OpenTransaction, PendingWrite};
+use crate::host::transactions::{Commit, LockOptions, PendingWrite};
 use crate::statements::table::statements::Verb;
 use crate::statements::transaction::locks;
 use crate::transaction::WriteState;
@@ -42,9 +42,12 @@ const LOCK_WAIT_MAX: Duration = Duration::from_millis(50);
 /// What a statement does, given the row of its key.
 struct Change {
     verb: Verb,
-    /// The row that it returns, or an empty batch if it changes none.
-    row: RecordBatch,
+    /// The own columns of the row that it writes or deletes, if any.
+    row: Option<Vec<Value>>,
 }
+
+/// The own columns of some rows, by their encoded keys.
+type Rows = BTreeMap<Vec<u8>, Vec<Value>>;
 
 /// Returns true for a write of one row that commits on its own, and can run a second time.
 pub(super) fn applies(context: &Context, template: &TableTemplate) -> bool {
@@ -59,17 +62,20 @@ pub(super) fn applies(context: &Context, template: &TableTemplate) -> bool {
         && template.table.definition.schema.uniques().next().is_none()
 }
 
-/// Runs a statement in a group if many run at once, and otherwise alone. Returns `None` if it must
-/// be planned.
+/// Runs a statement in a group, which it shares if many run at once. Returns `None` if it must be
+/// planned.
 pub(super) async fn run(
     context: &Context,
     template: &Arc<TableTemplate>,
     parameters: &[Parameter],
 ) -> Result<Option<QueryResult>, SqlError> {
     let _running = template.queue.enter();
-    if template.queue.is_crowded()
-        && let Some(reply) = enqueue(context, template, parameters)
-    {
+    if let Some((write, reply)) = prepare(context, template, parameters) {
+        if !template.queue.is_crowded() {
+            write_group(template, vec![write], Duration::ZERO).await;
+        } else if template.queue.push(write) {
+            tokio::spawn(write_batch(Arc::clone(template)));
+        }
         let outcome = reply.await.unwrap_or_else(|_| {
             Err(SqlError::in_doubt("the commit was cut short; read the row to learn its outcome"))
         });
@@ -85,20 +91,21 @@ pub(super) async fn run(
     Box::pin(Bound::new(template, parameters).write_alone(context)).await
 }
 
-/// Adds a statement to the next batch, unless one of its values is unusual or breaks a rule.
-fn enqueue(
+/// Returns a statement's part in a group, unless one of its values is unusual or breaks a rule.
+fn prepare(
     context: &Context,
-    template: &Arc<TableTemplate>,
+    template: &TableTemplate,
     parameters: &[Parameter],
-) -> Option<oneshot::Receiver<Outcome>> {
+) -> Option<(QueuedWrite, oneshot::Receiver<Outcome>)> {
     let table = &template.table;
     let (key, proposed) = match &template.action {
         Action::Select(..) => return None,
         Action::Insert(insert, _) => {
-            let row = insert.rows(parameters)?;
-            let bound = Bound::new(template, parameters);
-            let event = bound.events(context, &insert.defaulted, row, any_version()).ok()?;
-            (event.project(&table.definition.partition_by).ok()?, Some(event))
+            let row = insert.plain_row(parameters).or_else(|| {
+                let bound = Bound::new(template, parameters);
+                bound.with_rules(context, &insert.defaulted, insert.rows(parameters)?)
+            })?;
+            (key_of(template, &row), Some(row))
         }
         Action::Update(key, _) | Action::Delete(key, _) => (key.bind(table, parameters)?, None),
     };
@@ -106,20 +113,20 @@ fn enqueue(
     let write = QueuedWrite {
         context: context.clone(),
         parameters: parameters.to_vec(),
-        partition: keyed_rows::partition_of(table, key.columns())?,
+        partition: keyed_rows::partition_of_values(table, &key)?,
         key,
         proposed,
         reply,
     };
-    if template.queue.push(write) {
-        tokio::spawn(write_batch(Arc::clone(template)));
-    }
-    Some(outcome)
+    Some((write, outcome))
 }
 
-/// Returns the `_replaces` of an event whose row is locked.
-fn any_version() -> ArrayRef {
-    new_null_array(&DataType::Int64, 1)
+fn key_of(template: &TableTemplate, row: &[Value]) -> Vec<Value> {
+    template.table.definition.partition_by.iter().map(|column| row[*column].clone()).collect()
+}
+
+fn encoded(key: &[Value]) -> Result<Vec<u8>, SqlError> {
+    row_format::encode_key(key).ok_or_else(|| SqlError::internal("the key of a group is not plain"))
 }
 
 async fn write_batch(template: Arc<TableTemplate>) {
@@ -137,18 +144,19 @@ async fn write_batch(template: Arc<TableTemplate>) {
         group.push(write);
     }
     groups.extend(unfilled.into_values());
-    join_all(groups.into_iter().map(|group| write_group(&template, group))).await;
+    join_all(groups.into_iter().map(|group| write_group(&template, group, LOCK_WAIT_MAX))).await;
 }
 
-/// Commits a group, and replies to its statements.
-async fn write_group(template: &TableTemplate, group: Vec<QueuedWrite>) {
-    let committed = commit(template, &group).await;
+/// Commits a group unless a row stays locked for `lock_wait`, and replies to its statements.
+async fn write_group(template: &TableTemplate, group: Vec<QueuedWrite>, lock_wait: Duration) {
+    let committed = commit(template, &group, lock_wait).await;
     for (index, write) in group.into_iter().enumerate() {
         let outcome = match &committed {
             Ok((changes, frontier)) => {
                 let result = changes[index].as_ref().map(|Change { verb, row }| {
-                    let tag = verb.tag(row.num_rows() as u64);
-                    Bound::new(template, &write.parameters).result(row, tag, Some(frontier.clone()))
+                    let tag = verb.tag(row.is_some().into());
+                    let bound = Bound::new(template, &write.parameters);
+                    bound.result_of(row.as_deref(), tag, frontier.clone())
                 });
                 result.transpose()
             }
@@ -164,6 +172,7 @@ async fn write_group(template: &TableTemplate, group: Vec<QueuedWrite>) {
 async fn commit(
     template: &TableTemplate,
     group: &[QueuedWrite],
+    lock_wait: Duration,
 ) -> Result<(Vec<Option<Change>>, Frontier), SqlError> {
     // All executions of a plan have the same role and settings.
     let context = &group[0].context;
@@ -173,30 +182,45 @@ async fn commit(
     let open = open.ok_or_else(|| SqlError::unsupported("the cluster has no transactions"))?;
 
     // Lock and read the rows.
-    let keys = Vec::from_iter(group.iter().map(|write| &write.key));
-    let keys = concat_batches(keys[0].schema_ref(), keys)?;
-    let freshness = lock(context, open.as_ref(), table, &keys).await?;
-    let keys = Keys::of(table, &keys)?;
-    let (rows, read_at) = locks::committed_rows(context, table, &keys, &freshness).await?;
+    let keys = Vec::from_iter(group.iter().map(|write| &write.key[..]));
+    let keys = batch_of(&template.key, &keys)?;
+    let timeout = context.settings.lock_timeout.map_or(lock_wait, |own| own.min(lock_wait));
+    let options = LockOptions { timeout: Some(timeout), delays_upserts: Duration::ZERO };
+    let locked_at =
+        locks::lock_keys(context, open.as_ref(), table, keys.columns(), options).await?;
+    let (rows, read_at) = match plain_rows(template, group, &locked_at).await {
+        Some(rows) => (rows, locked_at),
+        None => Box::pin(any_rows(context, template, &keys, locked_at)).await?,
+    };
 
     // Run the statements, and charge each user's quota.
-    let changes = apply_in_turn(template, group, &keys, &rows)?;
+    let changes = apply_in_turn(template, group, rows)?;
+    let mut deletions = Vec::new();
     let mut events = Vec::new();
     for (write, change) in group.iter().zip(&changes) {
-        let event = match change {
-            Some(Change { row, .. }) if row.num_rows() == 0 => continue,
-            Some(Change { verb: Verb::Delete, row }) => events::deleting(table, row)?,
-            Some(Change { row, .. }) => row.clone(),
-            None => continue,
+        let Some(Change { verb, row: Some(row) }) = change else { continue };
+        let event = match verb {
+            Verb::Delete => {
+                deletions.push(deletion(template, row));
+                &deletions[deletions.len() - 1]
+            }
+            Verb::Insert | Verb::Update => {
+                events.push(&row[..]);
+                row
+            }
         };
         // A statement waits for its quota alone, where it can be cancelled.
-        if context.host.pace(&write.context.user(), own_bytes(&event)).now_or_never().is_none() {
+        if context.host.pace(&write.context.user(), row_bytes(event)).now_or_never().is_none() {
             return Err(SqlError::exhausted("a user of the group is over quota"));
         }
-        events.push(event);
     }
-    let Some(first) = events.first() else { return Ok((changes, read_at)) };
-    let events = vec![concat_batches(first.schema_ref(), &events)?];
+    if events.is_empty() && deletions.is_empty() {
+        return Ok((changes, read_at));
+    }
+    // The statements of a plan either all delete or none does. `_replaces` stays null, because the
+    // rows are locked.
+    events.extend(deletions.iter().map(Vec::as_slice));
+    let events = vec![batch_of(&template.events, &events)?];
 
     // The client of a stopped statement may have heard that nothing was written, and the other
     // statements may have read its row.
@@ -211,36 +235,69 @@ async fn commit(
     }
 }
 
-/// Locks keys, and returns the freshness at which their rows must be read.
-async fn lock(
-    context: &Context,
-    open: &dyn OpenTransaction,
-    table: &Arc<Stream>,
-    keys: &RecordBatch,
-) -> Result<Freshness, SqlError> {
-    let timeout = context.settings.lock_timeout.map_or(LOCK_WAIT_MAX, |own| own.min(LOCK_WAIT_MAX));
-    let options = LockOptions { timeout: Some(timeout), delays_upserts: Duration::ZERO };
-    let locked_at = locks::lock_keys(context, open, table, keys.columns(), options).await?;
-    Ok(Freshness::AtLeast(vec![(table.id, locked_at)]))
+/// Reads the rows of a group from this node's copy, if they are plain and that need not step.
+async fn plain_rows(
+    template: &TableTemplate,
+    group: &[QueuedWrite],
+    locked_at: &Frontier,
+) -> Option<Rows> {
+    let context = &group[0].context;
+    let plan = context.table_plan(&template.table).ok().filter(|_| template.has_plain_values)?;
+    let mut rows = Rows::new();
+    for QueuedWrite { key, .. } in group {
+        let encoded = row_format::encode_key(key)?;
+        if !rows.contains_key(&encoded)
+            && let Some(row) = keyed_rows::values_at(context, &plan, key, locked_at).await?
+        {
+            rows.insert(encoded, row);
+        }
+    }
+    Some(rows)
 }
 
-/// Applies each statement to the row that the earlier ones have left of the `committed` rows.
+/// Reads the rows of some locked keys from any node, and returns them with their frontier.
+async fn any_rows(
+    context: &Context,
+    template: &TableTemplate,
+    keys: &RecordBatch,
+    locked_at: Frontier,
+) -> Result<(Rows, Frontier), SqlError> {
+    let table = &template.table;
+    let freshness = Freshness::AtLeast(vec![(table.id, locked_at)]);
+    let keys = Keys::of(table, keys)?;
+    let (found, read_at) = locks::committed_rows(context, table, &keys, &freshness).await?;
+    let mut rows = Rows::new();
+    for index in 0..found.num_rows() {
+        let row = Bound::new(template, &[]).own_values(&found, index);
+        rows.insert(encoded(&key_of(template, &row))?, row);
+    }
+    Ok((rows, read_at))
+}
+
+/// Returns the leading columns of the event that deletes a row. It keeps only the key.
+fn deletion(template: &TableTemplate, row: &[Value]) -> Vec<Value> {
+    let mut event = vec![Value::Null; row.len()];
+    for column in &template.table.definition.partition_by {
+        event[*column] = row[*column].clone();
+    }
+    event.push(Value::Boolean(true));
+    event
+}
+
+/// Applies each statement to the row that the earlier ones have left of the committed `rows`.
 fn apply_in_turn(
     template: &TableTemplate,
     group: &[QueuedWrite],
-    keys: &Keys,
-    committed: &RecordBatch,
+    mut rows: Rows,
 ) -> Result<Vec<Option<Change>>, SqlError> {
-    let found = Keys::of(&template.table, committed)?;
-    let rows = found.iter().enumerate().map(|(index, key)| (key, committed.slice(index, 1)));
-    let mut rows: HashMap<&[u8], RecordBatch> = rows.collect();
     let mut changes = Vec::with_capacity(group.len());
-    for (write, key) in group.iter().zip(keys.iter()) {
-        let change = apply(template, write, rows.get(key));
-        match change.as_ref().filter(|change| change.row.num_rows() != 0) {
-            Some(Change { verb: Verb::Delete, .. }) => drop(rows.remove(key)),
-            Some(Change { row, .. }) => drop(rows.insert(key, row.clone())),
-            None => {}
+    for write in group {
+        let key = encoded(&write.key)?;
+        let change = apply(template, write, rows.get(&key).map(Vec::as_slice));
+        match &change {
+            Some(Change { verb: Verb::Delete, .. }) => drop(rows.remove(&key)),
+            Some(Change { row: Some(row), .. }) => drop(rows.insert(key, row.clone())),
+            Some(_) | None => {}
         }
         changes.push(change);
     }
@@ -251,19 +308,22 @@ fn apply_in_turn(
 fn apply(
     template: &TableTemplate,
     write: &QueuedWrite,
-    existing: Option<&RecordBatch>,
+    existing: Option<&[Value]>,
 ) -> Option<Change> {
-    let bound = Bound::new(template, &write.parameters);
-    let proposed = write.proposed.as_ref().map(RecordBatch::columns).unwrap_or_default();
-    let no_row = || write.key.slice(0, 0);
-    let replace = |row: &RowTemplate| match existing {
-        Some(existing) => bound.replacement(&write.context, row, existing, proposed, any_version()),
+    let replace = |row: &RowTemplate| {
         // A bad value fails the statement even if that finds no row.
-        None => row.bind(&template.table, &write.parameters).map(|_| no_row()),
+        let cells = row.bind(&template.table, &write.parameters)?;
+        let Some(existing) = existing else { return Some(None) };
+        let new = row.evaluate(&cells, existing, write.proposed.as_deref().unwrap_or_default())?;
+        if row.is_final(&template.table, &new) {
+            return Some(Some(new));
+        }
+        let bound = Bound::new(template, &write.parameters);
+        bound.with_rules(&write.context, &row.defaulted, row.batch(&new)?).map(Some)
     };
     let (verb, row) = match &template.action {
-        Action::Insert(..) if existing.is_none() => (Verb::Insert, write.proposed.clone()?),
-        Action::Insert(_, Conflict::Keep) => (Verb::Insert, no_row()),
+        Action::Insert(..) if existing.is_none() => (Verb::Insert, write.proposed.clone()),
+        Action::Insert(_, Conflict::Keep) => (Verb::Insert, None),
         Action::Insert(_, Conflict::Update(row)) => (Verb::Insert, replace(row)?),
         Action::Update(_, row) => (Verb::Update, replace(row)?),
         Action::Delete(_, row) => (Verb::Delete, replace(row)?),

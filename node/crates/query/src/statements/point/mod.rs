@@ -8,8 +8,10 @@ mod table;
 
 use std::sync::Arc;
 
+use alluvium_formats::value::Value;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::tag::CommandTag;
+use arrow::datatypes::Schema;
 
 use self::table::Bound;
 use crate::context::plan_cache::{CacheableQuery, CatalogVersion};
@@ -108,6 +110,53 @@ impl<'a> Candidate<'a> {
     }
 }
 
+/// The result of a `SELECT` by primary key.
+#[derive(Debug)]
+pub struct RowResult {
+    /// The selected values, if the key has a row.
+    pub row: Option<Vec<Value>>,
+    /// Warnings for the client.
+    pub notices: Vec<String>,
+}
+
+/// Returns the plan of a prepared statement, if it is still valid for an execution.
+fn valid_plan(
+    context: &Context,
+    prepared: &PreparedPlan,
+    execution: Execution<'_>,
+) -> Option<Arc<PointPlan>> {
+    let (version, plan) = prepared.get(execution)?;
+    version.is_same(&context.catalog_version_for(execution.caller)).then_some(plan)
+}
+
+/// Like [`try_read`], for the plain values of a table's row that have the types of `schema`.
+pub(crate) fn try_read_row(
+    context: &Context,
+    prepared: &PreparedPlan,
+    execution: Execution<'_>,
+    schema: &Schema,
+) -> Option<RowResult> {
+    if !prepared.reads_table() {
+        return None;
+    }
+    let plan = valid_plan(context, prepared, execution)?;
+    let PointPlan::Table(template) = plan.as_ref() else { return None };
+    let Action::Select(key, limit) = &template.action else { return None };
+    let columns = template.returned.as_ref().filter(|it| it.len() == schema.fields().len())?;
+    limit.bind(execution.parameters)?;
+    let (row, _) = Bound::new(template, execution.parameters).try_values(context, key)?;
+    let row = row.map(|row| Vec::from_iter(columns.iter().map(|column| row[*column].clone())));
+    if !row.iter().flatten().zip(schema.fields()).all(|(it, field)| it.has_type(field.data_type()))
+    {
+        return None;
+    }
+    context.host.count_point_statement();
+    Some(RowResult {
+        row,
+        notices: context.host.source_notices(&[&template.table.definition.name]),
+    })
+}
+
 /// Runs a prepared `SELECT` by the key of a table or a fold outside a transaction, if that needs no
 /// wait. The caller and the settings of `context` play no part.
 pub(crate) fn try_read(
@@ -115,10 +164,7 @@ pub(crate) fn try_read(
     prepared: &PreparedPlan,
     execution: Execution<'_>,
 ) -> Option<QueryResult> {
-    let (version, plan) = prepared.get(execution)?;
-    if !version.is_same(&context.catalog_version_for(execution.caller)) {
-        return None;
-    }
+    let plan = valid_plan(context, prepared, execution)?;
     let mut result = match plan.as_ref() {
         PointPlan::Table(template) => {
             let Action::Select(key, limit) = &template.action else { return None };

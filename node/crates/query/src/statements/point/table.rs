@@ -7,6 +7,7 @@ use alluvium_core::schema::table::NO_ROW;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns::OFFSET;
 use alluvium_formats::rows::own_bytes;
+use alluvium_formats::value::{Value, batch_of, row_of};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
@@ -64,21 +65,38 @@ impl<'a> Bound<'a> {
         Box::pin(self.select(context, key)).await
     }
 
-    /// Reads the committed row of a key, if that needs no wait.
-    pub fn try_select(&self, context: &Context, key: &KeyTemplate) -> Option<QueryResult> {
+    /// Reads the own columns of a key's committed row, if they are plain and that needs no wait.
+    pub fn try_values(
+        &self,
+        context: &Context,
+        key: &KeyTemplate,
+    ) -> Option<(Option<Vec<Value>>, Frontier)> {
+        let key =
+            key.bind(self.table, self.parameters).filter(|_| self.template.has_plain_values)?;
         let frontier = context.host.local_cut(self.table)?;
         let plan = context.table_plan(self.table).ok()?;
-        let mut key = key.values(self.table, self.parameters)?;
-        for (value, column) in key.iter_mut().zip(&self.table.definition.partition_by) {
-            *value = keyed_rows::with_type(
-                value,
-                plan.graph.output.schema().field(*column).data_type(),
-            )?;
+        let row = keyed_rows::values_at(context, &plan, &key, &frontier).now_or_never()??;
+        Some((row, frontier))
+    }
+
+    /// Reads the committed row of a key, if that needs no wait.
+    pub fn try_select(&self, context: &Context, key: &KeyTemplate) -> Option<QueryResult> {
+        if self.template.has_plain_values {
+            let (row, frontier) = self.try_values(context, key)?;
+            return self.result_of(row.as_deref(), CommandTag::Select, frontier).ok();
         }
+        let frontier = context.host.local_cut(self.table)?;
+        let plan = context.table_plan(self.table).ok()?;
+        let key = Keys::of(self.table, &self.key_batch(key)?).ok()?.columns;
         let (stored, applied) = keyed_rows::stored_row(context, &plan, &key)?;
         let row = keyed_rows::row_at(context, &plan, &key, stored, &applied, &frontier)
             .now_or_never()??;
         self.result(&row, CommandTag::Select, Some(frontier)).ok()
+    }
+
+    /// Returns the key in the types of the log, unless a value is null or unusual.
+    fn key_batch(&self, key: &KeyTemplate) -> Option<RecordBatch> {
+        batch_of(&self.template.key, &[&key.bind(self.table, self.parameters)?]).ok()
     }
 
     async fn select(
@@ -86,7 +104,7 @@ impl<'a> Bound<'a> {
         context: &Context,
         key: &KeyTemplate,
     ) -> Result<Option<QueryResult>, SqlError> {
-        let Some(key) = key.bind(self.table, self.parameters) else { return Ok(None) };
+        let Some(key) = self.key_batch(key) else { return Ok(None) };
         let keys = Keys::of(self.table, &key)?;
         if let Some(row) = self.written_row(context, &keys)? {
             return self.result(&row, CommandTag::Select, None).map(Some);
@@ -185,13 +203,11 @@ impl<'a> Bound<'a> {
         match conflict {
             Conflict::Fail => Err(duplicate(table, &Keys::of(table, &found)?, 0)),
             Conflict::Keep => Ok(Some(events.slice(0, 0))),
-            Conflict::Update(row) => Ok(self.replacement(
-                context,
-                row,
-                &found,
-                events.columns(),
-                Arc::clone(&found[OFFSET]),
-            )),
+            Conflict::Update(row) => {
+                let cells = row.bind(table, self.parameters);
+                let proposed = self.own_values(&events, 0);
+                Ok(cells.and_then(|it| self.replacement(context, row, &it, &found, &proposed)))
+            }
         }
     }
 
@@ -203,29 +219,41 @@ impl<'a> Bound<'a> {
         key: &KeyTemplate,
         row: &RowTemplate,
     ) -> Result<Option<RecordBatch>, SqlError> {
-        let Some(key) = key.bind(self.table, self.parameters) else { return Ok(None) };
+        let Some(key) = self.key_batch(key) else { return Ok(None) };
         let Some(cells) = row.bind(self.table, self.parameters) else { return Ok(None) };
         let old = self.locked_row(context, open, &key).await?;
         if old.num_rows() == 0 {
             return Ok(Some(old));
         }
-        let new = row.evaluate(&cells, &old, &[]);
-        Ok(new.and_then(|new| {
-            self.events(context, &row.defaulted, new, Arc::clone(&old[OFFSET])).ok()
-        }))
+        Ok(self.replacement(context, row, &cells, &old, &[]))
     }
 
-    /// Returns the event that replaces a row, unless a value is unusual or breaks a rule.
-    pub fn replacement(
+    /// Returns the event that replaces a row, unless a value overflows or breaks a rule.
+    fn replacement(
         &self,
         context: &Context,
         row: &RowTemplate,
+        cells: &[Value],
         existing: &RecordBatch,
-        proposed: &[ArrayRef],
-        replaces: ArrayRef,
+        proposed: &[Value],
     ) -> Option<RecordBatch> {
-        let new = row.evaluate(&row.bind(self.table, self.parameters)?, existing, proposed)?;
-        self.events(context, &row.defaulted, new, replaces).ok()
+        let new = row.evaluate(cells, &self.own_values(existing, 0), proposed)?;
+        self.events(context, &row.defaulted, row.batch(&new)?, Arc::clone(&existing[OFFSET])).ok()
+    }
+
+    /// Applies the table's rules to one row, and returns its own columns unless it breaks one.
+    pub fn with_rules(
+        &self,
+        context: &Context,
+        defaulted: &Defaulted,
+        row: RecordBatch,
+    ) -> Option<Vec<Value>> {
+        Some(self.own_values(&context.sift(self.table, defaulted, row, false).ok()?.batch, 0))
+    }
+
+    /// Returns the table's own columns of one of some rows or events.
+    pub fn own_values(&self, rows: &RecordBatch, row: usize) -> Vec<Value> {
+        row_of(rows, row, self.table.definition.schema.own_columns().len())
     }
 
     /// Locks the row of a key, and returns it with its hidden columns.
@@ -279,7 +307,7 @@ impl<'a> Bound<'a> {
     }
 
     /// Applies the table's rules to rows, and returns their events.
-    pub fn events(
+    fn events(
         &self,
         context: &Context,
         defaulted: &Defaulted,
@@ -292,23 +320,47 @@ impl<'a> Bound<'a> {
         Ok(conform(&schema, columns, count)?)
     }
 
+    /// Returns the result for the own columns of at most one row.
+    pub fn result_of(
+        &self,
+        row: Option<&[Value]>,
+        tag: CommandTag,
+        frontier: Frontier,
+    ) -> Result<QueryResult, SqlError> {
+        let returned = self.template.returned.as_ref().zip(row);
+        let batch = returned.map(|(columns, row)| {
+            let values = Vec::from_iter(columns.iter().map(|column| row[*column].clone()));
+            batch_of(&self.template.schema, &[&values])
+        });
+        self.result_with(batch.transpose()?, tag, Some(frontier))
+    }
+
     /// Returns the result for rows that begin with the table's own columns.
-    pub fn result(
+    fn result(
         &self,
         rows: &RecordBatch,
         tag: CommandTag,
         frontier: Option<Frontier>,
     ) -> Result<QueryResult, SqlError> {
+        let returned = self.template.returned.as_ref().filter(|_| rows.num_rows() != 0);
+        let batch = returned.map(|columns| {
+            let columns = columns.iter().map(|column| Arc::clone(rows.column(*column)));
+            conform(&self.template.schema, columns.collect(), rows.num_rows())
+        });
+        self.result_with(batch.transpose()?, tag, frontier)
+    }
+
+    fn result_with(
+        &self,
+        returned: Option<RecordBatch>,
+        tag: CommandTag,
+        frontier: Option<Frontier>,
+    ) -> Result<QueryResult, SqlError> {
         let as_of = Vec::from_iter(frontier.map(|it| (self.table.definition.name.clone(), it)));
-        let schema = Arc::clone(&self.template.schema);
-        let batches = match (&self.template.returned, tag) {
-            (None, CommandTag::Insert(count)) => return QueryResult::inserted(count, as_of),
-            (Some(columns), _) if rows.num_rows() != 0 => {
-                let columns = columns.iter().map(|column| Arc::clone(rows.column(*column)));
-                vec![conform(&schema, columns.collect(), rows.num_rows())?]
-            }
-            _ => Vec::new(),
-        };
+        if let (None, CommandTag::Insert(count)) = (&self.template.returned, tag) {
+            return QueryResult::inserted(count, as_of);
+        }
+        let (schema, batches) = (Arc::clone(&self.template.schema), Vec::from_iter(returned));
         Ok(QueryResult { schema, batches: output::ready(batches), as_of, tag, notices: Vec::new() })
     }
 }

@@ -259,7 +259,7 @@ impl Session {
             }
             StatementKind::Engine(_) => {
                 let formats = portal.formats.clone();
-                let open = self.started(&mut portal).await?;
+                let open = self.started_for(&mut portal, true).await?;
                 let columns = columns(open.schema(), &formats)?;
                 // The row limit does not apply to a result that has only a command tag.
                 let max_rows = if columns.is_some() { max_rows } else { u64::MAX };
@@ -279,12 +279,22 @@ impl Session {
         &mut self,
         portal: &'a mut Portal,
     ) -> Result<&'a mut OpenResult, SessionError> {
+        self.started_for(portal, false).await
+    }
+
+    /// Like [`Session::started`]. `sends_at_once` is true if the caller next writes at least a row.
+    async fn started_for<'a>(
+        &mut self,
+        portal: &'a mut Portal,
+        sends_at_once: bool,
+    ) -> Result<&'a mut OpenResult, SessionError> {
         let open = match portal.open.take() {
             Some(open) => open,
             None => {
                 let mut request = self.request(&portal.prepared.sql);
                 request.parameters = std::mem::take(&mut portal.parameters);
                 request.told = portal.schema();
+                request.takes_values = sends_at_once;
                 request.prepared = Some(Arc::clone(&portal.prepared.plan));
                 self.open(request).await?
             }

@@ -85,7 +85,14 @@ async fn of_stream(
             () = forward => {}
         }
     });
-    Ok(RunningStatement { schema, as_of: Vec::new(), tag: CommandTag::Subscribe, notices, batches })
+    Ok(RunningStatement {
+        schema,
+        row: None,
+        as_of: Vec::new(),
+        tag: CommandTag::Subscribe,
+        notices,
+        batches,
+    })
 }
 
 async fn of_view(
@@ -131,6 +138,7 @@ async fn of_view(
     });
     Ok(RunningStatement {
         schema,
+        row: None,
         as_of: Vec::new(),
         tag: CommandTag::Subscribe,
         notices: Vec::new(),

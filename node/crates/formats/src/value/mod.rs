@@ -1,0 +1,286 @@
+//! Single values, for statements on one row.
+//!
+//! An Arrow array takes several allocations, whatever its length. Rows of values therefore become a
+//! batch only where one is stored, and then together with those of concurrent statements.
+
+pub mod row_format;
+pub mod rules;
+
+use std::sync::Arc;
+
+use alluvium_core::routing::KeyBytes;
+use arrow::array::{
+    Array, ArrayRef, AsArray as _, BooleanArray, PrimitiveArray, RecordBatch, StringArray,
+    StringViewArray, new_null_array,
+};
+use arrow::compute::{cast, concat};
+use arrow::datatypes::{
+    ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type,
+    Int32Type, Int64Type, SchemaRef, TimeUnit, TimestampMicrosecondType,
+};
+use arrow::error::ArrowError;
+
+/// The value of a column. All but [`Value::Other`] are *plain*.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Value {
+    /// The null of any type.
+    Null,
+    /// `BOOLEAN`
+    Boolean(bool),
+    /// `SMALLINT`
+    SmallInt(i16),
+    /// `INTEGER`
+    Integer(i32),
+    /// `BIGINT`
+    BigInt(i64),
+    /// `REAL`
+    Real(f32),
+    /// `DOUBLE PRECISION`
+    Double(f64),
+    /// `NUMERIC`, as its unscaled value, its precision and its scale.
+    Numeric(i128, u8, i8),
+    /// Any type that is stored as text.
+    Text(String),
+    /// Days since 1970.
+    Date(i32),
+    /// Microseconds since 1970.
+    Timestamp(i64),
+    /// Microseconds since 1970 in UTC.
+    TimestampTz(i64),
+    /// A value of any other type, as the only element of an array.
+    Other(ArrayRef),
+}
+
+/// Returns true if the values of a type are plain.
+#[must_use]
+pub fn is_plain(data_type: &DataType) -> bool {
+    use DataType::{Boolean, Date32, Float32, Float64, Int16, Int32, Int64, Utf8, Utf8View};
+    matches!(data_type, Boolean | Int16 | Int32 | Int64 | Float32 | Float64 | Date32)
+        || matches!(data_type, Utf8 | Utf8View | DataType::Decimal128(..))
+        || matches!(data_type, DataType::Timestamp(TimeUnit::Microsecond, _))
+}
+
+impl Value {
+    /// Copies a value out of an array.
+    #[must_use]
+    pub fn at(array: &dyn Array, row: usize) -> Value {
+        if array.is_null(row) {
+            return Value::Null;
+        }
+        match array.data_type() {
+            DataType::Boolean => Value::Boolean(array.as_boolean().value(row)),
+            DataType::Int16 => Value::SmallInt(array.as_primitive::<Int16Type>().value(row)),
+            DataType::Int32 => Value::Integer(array.as_primitive::<Int32Type>().value(row)),
+            DataType::Int64 => Value::BigInt(array.as_primitive::<Int64Type>().value(row)),
+            DataType::Float32 => Value::Real(array.as_primitive::<Float32Type>().value(row)),
+            DataType::Float64 => Value::Double(array.as_primitive::<Float64Type>().value(row)),
+            &DataType::Decimal128(precision, scale) => {
+                Value::Numeric(array.as_primitive::<Decimal128Type>().value(row), precision, scale)
+            }
+            DataType::Utf8 => Value::Text(array.as_string::<i32>().value(row).into()),
+            DataType::Utf8View => Value::Text(array.as_string_view().value(row).into()),
+            DataType::Date32 => Value::Date(array.as_primitive::<Date32Type>().value(row)),
+            DataType::Timestamp(TimeUnit::Microsecond, zone) => {
+                let micros = array.as_primitive::<TimestampMicrosecondType>().value(row);
+                if zone.is_some() { Value::TimestampTz(micros) } else { Value::Timestamp(micros) }
+            }
+            _ => Value::Other(array.slice(row, 1)),
+        }
+    }
+
+    /// Returns true if an array has this value in a row. As in a key, floats must have equal bits.
+    #[must_use]
+    pub fn is_at(&self, array: &dyn Array, row: usize) -> bool {
+        if let (Value::Text(text), Some(texts)) = (self, array.as_string_view_opt()) {
+            return texts.is_valid(row) && texts.value(row) == text;
+        }
+        match (self, Value::at(array, row)) {
+            (Value::Real(one), Value::Real(other)) => one.to_bits() == other.to_bits(),
+            (Value::Double(one), Value::Double(other)) => one.to_bits() == other.to_bits(),
+            (one, other) => *one == other,
+        }
+    }
+
+    /// Returns true if the value is plain, and an array of this type could have it.
+    #[must_use]
+    pub fn has_type(&self, data_type: &DataType) -> bool {
+        match (self, data_type) {
+            (Value::Numeric(_, precision, scale), _) => {
+                *data_type == DataType::Decimal128(*precision, *scale)
+            }
+            (Value::Null, _)
+            | (Value::Boolean(_), DataType::Boolean)
+            | (Value::SmallInt(_), DataType::Int16)
+            | (Value::Integer(_), DataType::Int32)
+            | (Value::BigInt(_), DataType::Int64)
+            | (Value::Real(_), DataType::Float32)
+            | (Value::Double(_), DataType::Float64)
+            | (Value::Text(_), DataType::Utf8 | DataType::Utf8View)
+            | (Value::Date(_), DataType::Date32)
+            | (Value::Timestamp(_), DataType::Timestamp(TimeUnit::Microsecond, None))
+            | (Value::TimestampTz(_), DataType::Timestamp(TimeUnit::Microsecond, Some(_))) => true,
+            _ => false,
+        }
+    }
+}
+
+/// Returns the values of the first `width` columns in a row.
+#[must_use]
+pub fn row_of(batch: &RecordBatch, row: usize, width: usize) -> Vec<Value> {
+    batch.columns()[..width].iter().map(|column| Value::at(column, row)).collect()
+}
+
+/// Returns about the size that a row has in a batch.
+#[must_use]
+pub fn row_bytes(row: &[Value]) -> usize {
+    let sizes = row.iter().map(|value| match value {
+        Value::Null | Value::Boolean(_) => 1,
+        Value::SmallInt(_) => 2,
+        Value::Integer(_) | Value::Real(_) | Value::Date(_) => 4,
+        Value::BigInt(_) | Value::Double(_) | Value::Timestamp(_) | Value::TimestampTz(_) => 8,
+        Value::Numeric(..) => 16,
+        Value::Text(text) => 4 + text.len(),
+        Value::Other(array) => crate::rows::own_column_bytes(array),
+    });
+    sizes.sum()
+}
+
+/// Returns the hash that [`crate::rows::key_hashes`] gives a key, if all its values are plain.
+#[must_use]
+pub fn key_hash(key: &[Value]) -> Option<u64> {
+    let mut bytes = KeyBytes::new();
+    for value in key {
+        match value {
+            Value::Null => bytes.push_null(),
+            Value::Boolean(flag) => bytes.push_bool(*flag),
+            Value::SmallInt(number) => bytes.push_i64((*number).into()),
+            Value::Integer(number) | Value::Date(number) => bytes.push_i64((*number).into()),
+            Value::BigInt(number) | Value::Timestamp(number) | Value::TimestampTz(number) => {
+                bytes.push_i64(*number);
+            }
+            Value::Real(number) => bytes.push_f64((*number).into()),
+            Value::Double(number) => bytes.push_f64(*number),
+            Value::Numeric(units, _, scale) => bytes.push_i128(*units, (*scale).try_into().ok()?),
+            Value::Text(text) => bytes.push_text(text),
+            Value::Other(_) => return None,
+        }
+    }
+    Some(alluvium_core::routing::hash(bytes.as_slice()))
+}
+
+/// Builds a batch of at least one row. A row that is too short ends with nulls.
+///
+/// # Errors
+/// Fails if a value does not fit its column.
+pub fn batch_of(schema: &SchemaRef, rows: &[&[Value]]) -> Result<RecordBatch, ArrowError> {
+    let columns = schema.fields().iter().enumerate().map(|(column, field)| {
+        let values = rows.iter().map(|row| row.get(column).unwrap_or(&Value::Null));
+        array_of(field.data_type(), &Vec::from_iter(values))
+    });
+    RecordBatch::try_new(Arc::clone(schema), columns.collect::<Result<_, _>>()?)
+}
+
+fn array_of(data_type: &DataType, values: &[&Value]) -> Result<ArrayRef, ArrowError> {
+    let mismatch = || ArrowError::CastError(format!("a value is not of type {data_type}"));
+    if !is_plain(data_type) {
+        let arrays = values.iter().map(|value| match value {
+            Value::Null => Ok(new_null_array(data_type, 1)),
+            Value::Other(array) => cast(array, data_type),
+            _ => Err(mismatch()),
+        });
+        let arrays = arrays.collect::<Result<Vec<_>, _>>()?;
+        return concat(&Vec::from_iter(arrays.iter().map(AsRef::as_ref)));
+    }
+    if !values.iter().all(|value| value.has_type(data_type)) {
+        return Err(mismatch());
+    }
+
+    // Each value is now null, or has the one variant of this type.
+    macro_rules! contents {
+        ($pattern:pat => $content:expr) => {
+            values.iter().map(|value| if let $pattern = value { Some($content) } else { None })
+        };
+    }
+    Ok(match data_type {
+        DataType::Boolean => {
+            Arc::new(BooleanArray::from_iter(contents!(Value::Boolean(it) => *it)))
+        }
+        DataType::Utf8 => {
+            Arc::new(StringArray::from(Vec::from_iter(contents!(Value::Text(it) => it.as_str()))))
+        }
+        DataType::Utf8View => {
+            Arc::new(StringViewArray::from_iter(contents!(Value::Text(it) => it)))
+        }
+        DataType::Int16 => numbers::<Int16Type>(data_type, contents!(Value::SmallInt(it) => *it)),
+        DataType::Int32 => numbers::<Int32Type>(data_type, contents!(Value::Integer(it) => *it)),
+        DataType::Int64 => numbers::<Int64Type>(data_type, contents!(Value::BigInt(it) => *it)),
+        DataType::Float32 => numbers::<Float32Type>(data_type, contents!(Value::Real(it) => *it)),
+        DataType::Float64 => numbers::<Float64Type>(data_type, contents!(Value::Double(it) => *it)),
+        DataType::Date32 => numbers::<Date32Type>(data_type, contents!(Value::Date(it) => *it)),
+        DataType::Decimal128(..) => {
+            numbers::<Decimal128Type>(data_type, contents!(Value::Numeric(it, ..) => *it))
+        }
+        _timestamp => numbers::<TimestampMicrosecondType>(
+            data_type,
+            contents!(Value::Timestamp(it) | Value::TimestampTz(it) => *it),
+        ),
+    })
+}
+
+/// Builds an array, which has a null mask only if it needs one.
+fn numbers<T: ArrowPrimitiveType>(
+    data_type: &DataType,
+    values: impl Iterator<Item = Option<T::Native>> + Clone,
+) -> ArrayRef {
+    let has_nulls = values.clone().any(|value| value.is_none());
+    let nulls = has_nulls.then(|| values.clone().map(|value| value.is_some()).collect());
+    let values = Vec::from_iter(values.map(Option::unwrap_or_default));
+    Arc::new(PrimitiveArray::<T>::new(values.into(), nulls).with_data_type(data_type.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::{BinaryArray, Int64Array};
+    use arrow::datatypes::{Field, Schema};
+
+    use super::*;
+    use crate::rows::key_hashes;
+
+    /// Returns a batch with the numbers 0 and 7, and a null, in each plain type and in two others.
+    fn sample() -> RecordBatch {
+        let zoned = DataType::Timestamp(TimeUnit::Microsecond, Some("+00:00".into()));
+        let types = [
+            [DataType::Boolean, DataType::Int16, DataType::Int32, DataType::Int64],
+            [DataType::Float32, DataType::Float64, DataType::Decimal128(9, 2), DataType::Utf8],
+            [DataType::Date32, DataType::Timestamp(TimeUnit::Microsecond, None), zoned, {
+                DataType::Time64(TimeUnit::Microsecond)
+            }],
+        ];
+        let numbers = Int64Array::from(vec![Some(0), None, Some(7)]);
+        let mut columns =
+            Vec::from_iter(types.concat().iter().map(|it| cast(&numbers, it).unwrap()));
+        columns.push(Arc::new(BinaryArray::from(vec![Some(&b""[..]), None, Some(b"7")])));
+        let fields = columns.iter().map(|column| Field::new("c", column.data_type().clone(), true));
+        RecordBatch::try_new(Arc::new(Schema::new(Vec::from_iter(fields))), columns).unwrap()
+    }
+
+    #[test]
+    fn rows_of_values_give_their_batch_again() {
+        let batch = sample();
+        let rows = [0, 1, 2].map(|row| row_of(&batch, row, batch.num_columns()));
+        assert_eq!(batch_of(&batch.schema(), &rows.each_ref().map(Vec::as_slice)).unwrap(), batch);
+        batch_of(&batch.schema(), &[&rows[0][1..]]).unwrap_err();
+    }
+
+    #[test]
+    fn a_value_is_found_and_routed_like_that_in_an_array() {
+        for column in sample().columns() {
+            for (row, hash) in key_hashes(&[Arc::clone(column)]).into_iter().enumerate() {
+                let value = Value::at(column, row);
+                let is_hashed = is_plain(column.data_type()) || value == Value::Null;
+                assert_eq!(key_hash(std::slice::from_ref(&value)), is_hashed.then_some(hash));
+                assert_eq!(Vec::from_iter((0..3).filter(|it| value.is_at(column, *it))), [row]);
+            }
+        }
+    }
+}
