@@ -1,9 +1,12 @@
 """A large load is encoded once, and keeps each row once and in order through any failure."""
 
+import itertools
+import secrets
 import signal
 import subprocess
 import time
 from contextlib import contextmanager
+from pathlib import Path
 
 import duckdb
 from federation.servers import once_available, until
@@ -83,6 +86,33 @@ class Loads(Case):
         left = "SELECT count(*), sum(extra)::BIGINT FROM s WHERE n BETWEEN 60001 AND 80000"
         for each in (node, self.restored()):
             self.assertEqual(each.sql(left), [(19_999, 99_995)])
+
+    def test_a_recovery_keeps_the_events_before_a_damaged_entry(self):
+        self.start(1)
+        [node] = self.nodes
+        until(lambda: (Path(node.folder) / "data/raft/entries").exists())
+        self.sql("""CREATE STREAM log (n INT, note TEXT) WITH (partitions = 1);
+            CREATE TABLE latest (n INT PRIMARY KEY, note TEXT) WITH (partitions = 1);
+            CREATE MATERIALIZED VIEW total AS SELECT sum(n) AS n FROM log""")
+        large = secrets.token_hex(1 << 20)
+        with node.connect() as session:
+            for name, row in itertools.product(["log", "latest"], [(1, ""), (2, large), (4, "")]):
+                session.execute(f"INSERT INTO {name} VALUES (%s, %s)", row)
+        sums = """SELECT (SELECT sum(n) FROM log)::INT, (SELECT sum(n) FROM latest)::INT,
+            n::INT FROM total"""
+        self.assertEqual(self.sql(sums), [(7, 7, 7)])
+
+        node.kill()
+        changed, removed = (Path(node.folder) / "data/raft/entries").iterdir()
+        changed.write_bytes(changed.read_bytes()[:-1])
+        removed.unlink()
+        for words, outcome in [(["--dry-run"], "a recovery makes"), ([], "are discarded")]:
+            report = node.run("recover", "--data-dir=data", *words, online=False)
+            self.assertEqual(report.count(outcome), 2, report)
+        node.start()
+        self.assertEqual(once_available(lambda: node.sql(sums)), [(1, 1, 1)])
+        self.sql("INSERT INTO log VALUES (8, ''); INSERT INTO latest VALUES (8, '')")
+        self.assertEqual(self.sql(sums), [(9, 9, 9)])
 
     def test_a_load_outlasts_an_owner_and_a_new_column(self):
         self.create(3)

@@ -1,7 +1,7 @@
 //! `alluvium recover`: makes a cluster of one node from a data directory that can no longer reach a
-//! quorum, or whose log has lost its end.
+//! quorum, or whose log is damaged.
 //!
-//! Every entry in the directory counts as committed, since any of them may have been acknowledged.
+//! Every readable entry counts as committed, since any of them may have been acknowledged.
 //! The cluster gets a new id, so that no former member can rejoin it with a log that has diverged.
 
 use std::fmt::Write;
@@ -40,8 +40,9 @@ fn run(args: &RecoverArgs) -> anyhow::Result<String> {
         ..StoreOptions::new(Arc::new(Stopwatch::start()))
     };
     let store = Store::open(&args.data_dir, options)?;
+    let mut report = cut_damaged_logs(&store, args.dry_run)?;
     let (meta, catalog) = replay::<Meta>(&store, GroupId::META).context("read the catalog")?;
-    let mut report = describe(&store, &catalog, identity.node_id)?;
+    report += &describe(&store, &catalog, identity.node_id)?;
     let ahead = state_ahead(&store, &catalog)?;
     for state in &ahead {
         writeln!(report, "{state}")?;
@@ -84,6 +85,24 @@ fn run(args: &RecoverArgs) -> anyhow::Result<String> {
     )?;
     report += "other nodes join it with empty data directories\n";
     Ok(report + &tier_advice(recovered.tier().token, identity.cluster_id))
+}
+
+/// Ends each log before its first damaged entry, and returns a line for each such log.
+fn cut_damaged_logs(store: &Store, is_dry_run: bool) -> anyhow::Result<String> {
+    let mut report = String::new();
+    for group in store.groups()? {
+        // A log that cannot be scanned stays as it is, and the report names its partition.
+        let Ok(Some((first, damage))) = store.first_damaged_entry(group) else { continue };
+        if is_dry_run {
+            writeln!(report, "{damage}; a recovery makes the events before that entry readable")?;
+            continue;
+        }
+        // No former member may rely on the shorter log.
+        store.begin_recovery()?;
+        store.cut_log(group, first)?;
+        writeln!(report, "{damage}; that entry and the later ones are discarded")?;
+    }
+    Ok(report)
 }
 
 /// Says how the new cluster gets the directory in tiered storage, if the former one had any.

@@ -30,6 +30,49 @@ impl Store {
         )
     }
 
+    /// Returns the index of the first entry in a group's log that is damaged, and the damage.
+    ///
+    /// # Errors
+    /// If the database cannot be read.
+    pub fn first_damaged_entry(
+        &self,
+        group: GroupId,
+    ) -> Result<Option<(Index, StoreError)>, StoreError> {
+        let mut rows = self.shared.databases.log_rows(group, Index(0));
+        while let Some((key, value)) = rows.next()? {
+            let Some((_, index)) = keys::log::decode(key) else { continue };
+            match self.shared.entry_files.read(group, index, value) {
+                Ok(_) => {}
+                Err(error) if error.is_corruption() => return Ok(Some((index, error))),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Discards the entries of a group from `first` on, although they may have been committed. A
+    /// recovery must have begun.
+    ///
+    /// # Errors
+    /// If the database cannot be read or written.
+    pub fn cut_log(&self, group: GroupId, first: Index) -> Result<(), StoreError> {
+        let (databases, mut batch) = (&self.shared.databases, WriteBatch::default());
+        let mut rows = databases.log_rows(group, first);
+        while let Some((key, _)) = rows.next()? {
+            batch.delete_cf(databases.log(), key);
+        }
+        let key = keys::hard_state::key(group);
+        if let Some(stored) = databases.get_meta(&key)? {
+            let mut state = keys::hard_state::decode(&stored)
+                .map_err(StoreError::malformed(group, "the hard state"))?;
+            state.commit = state.commit.min(Index(first.0.saturating_sub(1)));
+            batch.put_cf(databases.meta(), key, keys::hard_state::encode(&state));
+        }
+        databases.write(batch, Sync::Yes)?;
+        self.shared.entry_files.sweep(databases, group, first);
+        Ok(())
+    }
+
     /// Commits the whole stored log of a group, and makes `members` its members from the start.
     ///
     /// # Errors

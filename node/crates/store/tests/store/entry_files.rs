@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use alluvium_core::ids::{Index, Term};
 use alluvium_core::meta::version::ENTRY_FILES;
-use alluvium_core::replica::{Checkpoint, EntryKind, LogEntry, LogPosition, Members, Writes};
+use alluvium_core::replica::{
+    Checkpoint, EntryKind, HardState, LogEntry, LogPosition, Members, Writes,
+};
 use alluvium_store::{Database, Store, StoreOptions};
 use bytes::Bytes;
 
@@ -36,7 +38,8 @@ fn large_entries(indexes: std::ops::RangeInclusive<u64>, term: u8) -> Writes {
         data: vec![term; 1 << 20].into(),
     });
     let entries = entries.collect();
-    Writes { group: GROUP, step: 0, install: None, hard_state: None, entries, must_sync: true }
+    let hard_state = Some(HardState { term: Term(term.into()), ..HardState::default() });
+    Writes { group: GROUP, step: 0, install: None, hard_state, entries, must_sync: true }
 }
 
 #[test]
@@ -108,6 +111,25 @@ fn a_changed_or_missing_file_is_damage_to_its_group() {
     std::fs::remove_file(&path).unwrap();
     let error = fixture.store.load(GROUP).unwrap_err();
     assert!(error.is_corruption() && error.to_string().contains("is missing"), "{error}");
+}
+
+#[test]
+fn a_recovery_keeps_the_entries_before_a_damaged_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fixture = open(dir.path(), options());
+    [10, LARGE, 10, LARGE].into_iter().for_each(|count| fixture.append(count));
+    assert!(fixture.store.first_damaged_entry(GROUP).unwrap().is_none());
+    drop(fixture);
+    std::fs::remove_file(&entry_files(dir.path())[0]).unwrap();
+
+    let store = Store::open(dir.path(), options()).unwrap();
+    let (first, _) = store.first_damaged_entry(GROUP).unwrap().unwrap();
+    store.cut_log(GROUP, first).unwrap();
+    assert_eq!(entry_files(dir.path()).len(), 0);
+    drop(store);
+    let fixture = open(dir.path(), options());
+    assert_eq!(fixture.log.view().end.0, 10);
+    fixture.check();
 }
 
 #[test]
