@@ -111,6 +111,16 @@ async fn full_disk(disk: &SmallDisk) -> Result<()> {
         scenario.cluster.node_mut(VICTIM).wait_end(WAIT_MAX).await?;
         scenario.cluster.restart_dead().await?;
     }
+
+    // A view whose checkpoint has met the full disk tries again only after some seconds.
+    let resumed = status::poll(WAIT_MAX, async || {
+        let client = scenario.cluster.client(VICTIM).await?;
+        let parked = client.query("SELECT count(*) FROM system.views WHERE state LIKE 'parked%'");
+        Ok((parked.await?.single()? == 0).then_some(()))
+    });
+    resumed
+        .await
+        .with_context(|| format!("a view stays parked\n{}", scenario.cluster.log_ends()))?;
     scenario.end().await
 }
 
