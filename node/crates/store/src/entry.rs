@@ -103,7 +103,8 @@ pub(crate) fn decode(
     let context = Bytes::copy_from_slice(context);
     if kind == REFERENCE_KIND {
         let reference = Reference::decode(data).ok_or_else(|| damaged("malformed reference"))?;
-        let (kind, data) = (EntryKind::Normal, Bytes::new());
+        let kind = EntryKind::Normal;
+        let data = Bytes::new();
         return Ok((LogEntry { index, term, kind, context, data }, Some(reference)));
     }
     let Some(kind) = kind_of(kind) else {
@@ -188,7 +189,8 @@ mod tests {
             1, 3, 150, 233, 97, 69, 2, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 99, 5, 0, 0, 0, 0, 0, 0, 0,
             13, 12, 11, 10,
         ];
-        let (context, data) = (Bytes::from_static(b"c"), Bytes::new());
+        let context = Bytes::from_static(b"c");
+        let data = Bytes::new();
         let entry =
             LogEntry { index: Index(9), term: Term(2), kind: EntryKind::Normal, context, data };
         let reference = Some(Reference { number: 5, checksum: 0x0a0b_0c0d });

@@ -161,7 +161,8 @@ mod tests {
 
     /// Returns a row of [`types`].
     fn row(text: &str, number: i64) -> Vec<Value> {
-        let (float, units) = (number as f64 / 3.0, i128::from(number) << 40);
+        let float = number as f64 / 3.0;
+        let units = i128::from(number) << 40;
         [
             [
                 Value::Text(text.into()),
@@ -191,7 +192,8 @@ mod tests {
             prop_assert_eq!(encode_key(&row), Some(encoded_by_arrow(&row)));
 
             (0..row.len()).filter(|it| nulls >> it & 1 == 1).for_each(|it| row[it] = Value::Null);
-            let (types, bytes) = (types(), encoded_by_arrow(&row));
+            let types = types();
+            let bytes = encoded_by_arrow(&row);
             for width in [6, row.len()] {
                 let decoded = decode(types.iter().enumerate(), &bytes, width);
                 prop_assert_eq!(decoded.as_deref(), Some(&row[..width]));

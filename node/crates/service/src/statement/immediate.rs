@@ -60,7 +60,8 @@ fn deliver_row(
     RowResult { row, notices }: RowResult,
 ) -> Result<RunningStatement, StatementError> {
     row.iter().try_for_each(|row| permit.count(1, row_bytes(row)))?;
-    let (schema, (_, batches)) = (SchemaRef::clone(schema), mpsc::channel(1));
+    let schema = SchemaRef::clone(schema);
+    let (_, batches) = mpsc::channel(1);
     Ok(RunningStatement {
         schema,
         as_of: Vec::new(),

@@ -56,7 +56,8 @@ impl Store {
     /// # Errors
     /// If the database cannot be read or written.
     pub fn cut_log(&self, group: GroupId, first: Index) -> Result<(), StoreError> {
-        let (databases, mut batch) = (&self.shared.databases, WriteBatch::default());
+        let databases = &self.shared.databases;
+        let mut batch = WriteBatch::default();
         let mut rows = databases.log_rows(group, first);
         while let Some((key, _)) = rows.next()? {
             batch.delete_cf(databases.log(), key);

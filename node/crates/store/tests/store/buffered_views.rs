@@ -72,7 +72,8 @@ fn write(
         puts.push((vec![key], value));
     }
     model.row = Some(row.to_vec());
-    let (puts, deletes) = (&puts.into_iter().collect(), &deletes.into_iter().collect());
+    let puts = &puts.into_iter().collect();
+    let deletes = &deletes.into_iter().collect();
     views.write_buffered(id(view), GroupWrites { row, puts, deletes, added: &added }).unwrap();
 }
 

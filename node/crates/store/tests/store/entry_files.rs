@@ -44,7 +44,8 @@ fn large_entries(indexes: std::ops::RangeInclusive<u64>, term: u8) -> Writes {
 
 #[test]
 fn a_file_outlasts_a_crash_and_goes_with_the_seal_of_its_entry() {
-    let (dir, crashed) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let crashed = tempfile::tempdir().unwrap();
     let mut fixture = open(dir.path(), options());
     [LARGE, 10, LARGE].into_iter().for_each(|count| fixture.append(count));
     assert_eq!(entry_files(dir.path()).len(), 2);

@@ -131,10 +131,12 @@ mod tests {
             others in prop::collection::vec((0_u16..800, prop::option::of(0_usize..2_000)), 0..900),
             first in 0_u16..900,
         ) {
-            let (mut pending, mut model) = (Pending::default(), BTreeMap::new());
+            let mut pending = Pending::default();
+            let mut model = BTreeMap::new();
             let writes = (0..ascending).map(|key| (key, Some(16))).chain(others);
             for (number, (key, length)) in writes.enumerate() {
-                let (key, value) = (key.to_be_bytes(), length.map(|it| vec![number as u8; it]));
+                let key = key.to_be_bytes();
+                let value = length.map(|it| vec![number as u8; it]);
                 let stored_bytes = Some(number);
                 pending.set(PendingWrite { key: &key, stored_bytes, value: value.as_deref() });
                 model.entry(key).or_insert((stored_bytes, None)).1 = value;

@@ -131,7 +131,8 @@ impl Upsert {
     ) -> Result<Option<Vec<u8>>, StepError> {
         let key = [&prefix_of(node, 0), key].concat();
         let Some(entry) = stored.get(&[&key])?.pop().flatten() else { return Ok(None) };
-        let (row, tail) = (decode(&entry)?.1, &self.output.all.tail);
+        let (_, row) = decode(&entry)?;
+        let tail = &self.output.all.tail;
         Ok(Some(if tail.width() == 0 { row.to_vec() } else { tail.complete(row)? }))
     }
 

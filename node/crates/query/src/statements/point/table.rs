@@ -360,7 +360,8 @@ impl<'a> Bound<'a> {
         if let (None, CommandTag::Insert(count)) = (&self.template.returned, tag) {
             return QueryResult::inserted(count, as_of);
         }
-        let (schema, batches) = (Arc::clone(&self.template.schema), Vec::from_iter(returned));
+        let schema = Arc::clone(&self.template.schema);
+        let batches = Vec::from_iter(returned);
         Ok(QueryResult { schema, batches: output::ready(batches), as_of, tag, notices: Vec::new() })
     }
 }
