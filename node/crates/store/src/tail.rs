@@ -204,7 +204,7 @@ impl TailBatch {
         self.encoded.is_some() || settles(self.row_count(), self.bytes)
     }
 
-    /// Returns the size class. Only batches of the same class are compacted together.
+    /// Returns the size class.
     fn class(&self) -> Class {
         if self.is_settled() {
             return Class::Settled;
@@ -246,7 +246,7 @@ impl TailBuilder {
         self.settle_before(&batch);
         let class = batch.class();
         // First concatenate any trailing smaller batches. Once a larger batch follows them, their
-        // run can never grow long enough to be compacted.
+        // own run cannot grow.
         let buried = self.run(|before| before.class() < class);
         self.concat_last(buried);
         self.open.push(Arc::new(batch));
@@ -292,10 +292,12 @@ impl TailBuilder {
         self.open[self.settled..].iter().rev().take_while(|batch| matches(batch)).count()
     }
 
+    /// Concatenates the trailing batches while there are enough for the class of the last one.
+    /// Smaller batches between them count too, or appends of mixed sizes would never form a run.
     fn compact(&mut self) {
         while let Some(last) = self.open.last() {
             let class = last.class();
-            let count = self.run(|before| before.class() == class);
+            let count = self.run(|before| before.class() <= class);
             let run = &self.open[self.open.len() - count..];
             let rows = run.iter().map(|batch| batch.row_count()).sum();
             let is_enough = settles(rows, run.iter().map(|batch| batch.bytes).sum());
@@ -441,6 +443,27 @@ mod tests {
         // The unsettled batches are the base-16 digits of the unsettled row count: 992 is 3, 14, 0.
         assert_eq!(tail.len(), 300_000 / 4_096 + 3 + 14);
         assert!(numbers(&tail).into_iter().eq(0..300_000));
+    }
+
+    /// Groups of concurrent writes have such sizes. Each append and each read walks the batches.
+    #[test]
+    fn appends_of_mixed_sizes_end_in_large_batches() {
+        let patterns: [&[u64]; 5] =
+            [&[1, 16], &[1, 100], &[3, 3, 9, 1, 2, 7, 4], &[20, 70, 5], &[1, 1, 1, 16, 1, 64, 300]];
+        for sizes in patterns {
+            let mut builder = TailBuilder::default();
+            let mut end = 0;
+            for size in sizes.iter().cycle().take(20_000) {
+                builder.push(batch(end, *size));
+                end += size;
+            }
+            let tail = builder.tail();
+            // Each batch of the last class may follow a smaller one.
+            let unsettled_max = 2 * SETTLED_ROWS / LAST_CLASS_ROWS + 2 * FAN_IN;
+            let count_max = end as usize / SETTLED_ROWS + unsettled_max;
+            assert!(tail.len() <= count_max, "{} batches of {sizes:?}", tail.len());
+            assert!(numbers(&tail).into_iter().eq(0..end as i64));
+        }
     }
 
     /// Copies must be small, because appends to all partitions wait for them.
