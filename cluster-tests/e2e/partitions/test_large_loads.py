@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import duckdb
+import psycopg
 from federation.servers import once_available, until
 from transactions.cluster import killed
 from upgrades.release import HOLD
@@ -106,6 +107,11 @@ class Loads(Case):
         changed, removed = (Path(node.folder) / "data/raft/entries").iterdir()
         changed.write_bytes(changed.read_bytes()[:-1])
         removed.unlink()
+        node.start()
+        with self.assertRaisesRegex(psycopg.Error, "is damaged: .* run `alluvium recover`"):
+            node.sql("SELECT sum(n) FROM log")
+
+        node.kill()
         for words, outcome in [(["--dry-run"], "a recovery makes"), ([], "are discarded")]:
             report = node.run("recover", "--data-dir=data", *words, online=False)
             self.assertEqual(report.count(outcome), 2, report)

@@ -10,7 +10,7 @@ use alluvium_formats::rows::InvalidRows;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum AppendError {
     /// The stream does not exist.
-    #[error("stream \"{name}\" does not exist; create it with CREATE STREAM")]
+    #[error("stream \"{name}\" does not exist; create it with CREATE STREAM or CREATE TABLE")]
     UnknownStream {
         /// The requested stream name.
         name: String,

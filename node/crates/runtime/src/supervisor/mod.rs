@@ -324,10 +324,15 @@ impl Supervisor {
             Err(error) => {
                 let name = &stream.definition.name;
                 tracing::error!(stream = %name, partition = %number, %error, "not served");
-                if !matches!(&error, StartError::Store(error) if !error.is_corruption()) {
-                    self.store.report_corrupt_group(error.to_string());
+                if matches!(&error, StartError::Store(error) if !error.is_corruption()) {
+                    return Serving::Damaged { reason: error.to_string() };
                 }
-                Serving::Damaged { reason: error.to_string() }
+                self.store.report_corrupt_group(error.to_string());
+                let reason = format!(
+                    "{error}; without another replica, restore the file or a backup, or stop the \
+                     node and run `alluvium recover`"
+                );
+                Serving::Damaged { reason }
             }
         }
     }
