@@ -13,9 +13,11 @@ const GROUPS: u64 = 100_000;
 const COLUMNS: &str = "(at TIMESTAMPTZ, id BIGINT, kind TEXT, amount BIGINT)";
 const ACCOUNTS: &str =
     "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT NOT NULL, name TEXT)";
-const STATEMENTS: [(&str, &str); 5] = [
+const RANKING: &str = "CREATE INDEX ON scores (total DESC, id)";
+const STATEMENTS: [(&str, &str); 6] = [
     ("one-row `INSERT`", "INSERT INTO clicks VALUES (now(), :id, 'click', :id);"),
     ("one row of a view", postgres::READ),
+    ("top 10 of a view", "SELECT id, total FROM scores ORDER BY total DESC, id LIMIT 10;"),
     ("`SELECT` by key", "SELECT id, balance, name FROM accounts WHERE id = :id;"),
     ("`UPDATE` by key", "UPDATE accounts SET balance = balance + 1 WHERE id = :id;"),
     ("`UPDATE` of one hot row", "UPDATE accounts SET balance = balance + 1 WHERE id = 7;"),
@@ -46,7 +48,14 @@ pub async fn run(options: &PreparedOptions) -> Result<()> {
         "INSERT INTO accounts SELECT i, 0, 'account ' || i FROM generate_series(0, {}) AS g (i)",
         GROUPS - 1
     );
-    for sql in [&format!("CREATE TABLE clicks {COLUMNS}"), ACCOUNTS, &fill, "VACUUM ANALYZE"] {
+    for sql in [
+        &format!("CREATE TABLE clicks {COLUMNS}"),
+        "CREATE TABLE scores AS SELECT id, total FROM by_id",
+        RANKING,
+        ACCOUNTS,
+        &fill,
+        "VACUUM ANALYZE",
+    ] {
         server.execute(sql).await?;
     }
     let client = node.client().await?;
@@ -57,6 +66,8 @@ pub async fn run(options: &PreparedOptions) -> Result<()> {
         "CREATE MATERIALIZED VIEW by_id AS SELECT id, count(*) AS events, sum(n) AS total, \
          max(n) AS most FROM counted GROUP BY id",
         "SELECT count(*) FROM by_id",
+        "CREATE MATERIALIZED VIEW scores AS SELECT id, sum(n) AS total FROM counted GROUP BY id",
+        RANKING,
         ACCOUNTS,
         &fill,
         "SELECT count(*) FROM accounts",

@@ -12,6 +12,7 @@ use crate::peers::{self, Worker};
 use crate::queries::{self, QueriesOptions, Times};
 use crate::query_set::{Dialect, QUERIES};
 use crate::report::Table;
+use crate::usage::Meter;
 
 /// Options of `bench protocols`.
 #[derive(clap::Args)]
@@ -35,14 +36,17 @@ pub async fn run(options: &ProtocolsOptions) -> Result<()> {
     let mut protocols =
         [worker("flight", &addresses.client).await?, worker("postgres", &addresses.pg).await?];
     let mut all: Vec<Times> = QUERIES.iter().map(|_| Times::default()).collect();
+    let pid = node.pid()?;
+    let mut meters = ["gRPC", "Flight SQL", "PostgreSQL"].map(|name| Meter::new(name, vec![pid]));
     for repetition in 0..options.reps {
         for (query, times) in QUERIES.iter().zip(&mut all) {
             let protocols = (&mut protocols, Dialect::Alluvium);
-            queries::run_on_all(&client, protocols, query, repetition, times).await?;
+            queries::run_on_all(&client, protocols, &mut meters, query, repetition, times).await?;
         }
         eprintln!("  repetition {repetition} done, load average {}", measure::load_average());
     }
     print(options, &protocols, &all);
+    Meter::print(&meters);
     let [flight, _] = protocols;
     wide([flight, worker("pyarrow", &addresses.client).await?], options.reps).await
 }

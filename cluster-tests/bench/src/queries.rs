@@ -3,7 +3,7 @@
 //! Every repetition runs each query on all engines in turn, so that noise affects them equally.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cluster_e2e::client::{self, Client};
@@ -21,6 +21,7 @@ use crate::query_set::{Dialect, QUERIES, Query};
 use crate::report::Table;
 use crate::restarts::measure_starts;
 use crate::results;
+use crate::usage::Meter;
 
 /// Options of `bench queries`.
 #[derive(clap::Args)]
@@ -81,16 +82,20 @@ pub async fn run(options: &QueriesOptions) -> Result<()> {
     let client = node.client().await?;
     let mut peers = [peer("parquet", options.rows).await?, peer("tables", options.rows).await?];
     let mut all: Vec<Times> = QUERIES.iter().map(|_| Times::default()).collect();
-    let cpu = measure::cpu_seconds(node.pid()?)?;
+    let mut meters = [
+        Meter::new("Alluvium", vec![node.pid()?]),
+        Meter::new("DuckDB on Parquet", vec![peers[0].pid()?]),
+        Meter::new("DuckDB native", vec![peers[1].pid()?]),
+    ];
     for repetition in 0..options.reps {
         for (query, times) in QUERIES.iter().zip(&mut all) {
             let peers = (&mut peers, Dialect::DuckDb);
-            run_on_all(&client, peers, query, repetition, times).await?;
+            run_on_all(&client, peers, &mut meters, query, repetition, times).await?;
         }
         eprintln!("  repetition {repetition} done, load average {}", measure::load_average());
     }
-    let cpu = measure::cpu_seconds(node.pid()?)? - cpu;
-    print(options, &all, cpu);
+    print(options, &all);
+    Meter::print(&meters);
     if 0 < options.starts {
         measure_starts(&mut node, options.starts, "events").await?.print();
     }
@@ -173,18 +178,17 @@ fn write_parquet(
 pub async fn run_on_all(
     client: &Client,
     (peers, dialect): (&mut [Worker; 2], Dialect),
+    [own_meter, peer_meters @ ..]: &mut [Meter; 3],
     query: &Query,
     repetition: usize,
     times: &mut Times,
 ) -> Result<()> {
-    let begun = Instant::now();
-    let result = client.query(&query.sql(Dialect::Alluvium)).await;
-    let ours = begun.elapsed().as_secs_f64();
+    let (result, ours) = own_meter.measure(client.query(&query.sql(Dialect::Alluvium))).await;
     let result = result.with_context(|| query.sql(Dialect::Alluvium))?;
     let ours_rows = results::rows(&result)?;
     let mut walls = [ours, 0.0, 0.0];
-    for (peer, wall) in peers.iter_mut().zip(&mut walls[1..]) {
-        let theirs = peer.request(&json!({ "sql": query.sql(dialect) })).await?;
+    for ((peer, meter), wall) in peers.iter_mut().zip(peer_meters).zip(&mut walls[1..]) {
+        let theirs = meter.measure(peer.request(&json!({ "sql": query.sql(dialect) }))).await.0?;
         *wall = theirs["seconds"].as_f64().context("no seconds")?;
         let rows: Vec<Vec<Value>> = serde_json::from_value(theirs["rows"].clone())?;
         if let Err(difference) = results::compare(&ours_rows, &rows, query.approximate) {
@@ -199,7 +203,7 @@ pub async fn run_on_all(
     Ok(())
 }
 
-fn print(options: &QueriesOptions, all: &[Times], cpu: f64) {
+fn print(options: &QueriesOptions, all: &[Times]) {
     let title = format!("16 queries over {} sealed rows, medians", options.rows);
     let head = [
         "query",
@@ -228,7 +232,7 @@ fn print(options: &QueriesOptions, all: &[Times], cpu: f64) {
     table.row([cells("geometric mean", products), vec![String::new()]].concat());
     let mut last = vec!["worst ratio".to_owned(), String::new(), String::new()];
     last.extend([format!("{:.2}", worst[0]), String::new(), format!("{:.2}", worst[1])]);
-    last.push(format!("node used {cpu:.1} CPU s in {} repetitions", options.reps));
+    last.push(String::new());
     table.row(last);
     table.print();
 }

@@ -5,7 +5,7 @@
 //! first, which also warms them up. Each query then runs on every system in turn, so that noise
 //! affects them equally.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use cluster_e2e::client::Client;
@@ -16,6 +16,7 @@ use serde_json::json;
 use crate::load;
 use crate::peers::{self, Worker};
 use crate::report::Table;
+use crate::usage::Meter;
 
 const QUERIES: &str = include_str!("../../e2e/tpch/questions.sql");
 
@@ -74,17 +75,20 @@ pub async fn run(options: &TpchOptions) -> Result<()> {
         for (verdicts, difference) in verdicts.iter_mut().zip(found) {
             verdicts.extend(difference.map(|what| format!("{system}: {what}")));
         }
-        *client = Some(cluster.client(0).await?);
+        let pids = (0..nodes).map(|node| cluster.node(node).pid()).collect::<Result<_>>()?;
+        *client = Some((cluster.client(0).await?, Meter::new(system, pids)));
         clusters.push(cluster);
     }
+    let mut peer_meter = Meter::new(&duckdb.name, vec![duckdb.pid()?]);
     let mut all = vec![Walls::default(); queries.len()];
     for repetition in 0..options.reps {
         for (query, walls) in queries.iter().zip(&mut all) {
-            run_on_all(&clients, &mut duckdb, query, walls).await?;
+            run_on_all(&mut clients, &mut duckdb, &mut peer_meter, query, walls).await?;
         }
         eprintln!("  repetition {repetition} done, load average {}", measure::load_average());
     }
     print(options, &duckdb.name, &queries, &all, &verdicts);
+    Meter::print(clients.iter().flatten().map(|(_, meter)| meter).chain([&peer_meter]));
     Ok(())
 }
 
@@ -142,24 +146,24 @@ async fn differences(cluster: &Cluster, duckdb: &mut Worker) -> Result<Vec<Optio
 }
 
 async fn run_on_all(
-    clients: &[Option<Client>; 2],
+    clients: &mut [Option<(Client, Meter)>; 2],
     duckdb: &mut Worker,
+    peer_meter: &mut Meter,
     query: &Query,
     walls: &mut Walls,
 ) -> Result<()> {
-    for (system, client) in clients.iter().enumerate() {
-        let Some(client) = client else { continue };
-        let (sent, begun) = (loopback_bytes()?, Instant::now());
-        let result = client.query(query.sql).await;
-        let seconds = begun.elapsed().as_secs_f64();
+    for (system, client) in clients.iter_mut().enumerate() {
+        let Some((client, meter)) = client else { continue };
+        let sent = loopback_bytes()?;
+        let (result, seconds) = meter.measure(client.query(query.sql)).await;
         // A failed query blanks its time and the total. The table shows the error.
         walls[system].push(if result.is_ok() { seconds } else { f64::NAN });
         if CLUSTERS[system].0 == 3 {
             walls[3].push(loopback_bytes()? - sent);
         }
     }
-    let text = duckdb.request(&json!({ "sql": query.sql })).await?;
-    walls[2].push(text["seconds"].as_f64().context("no seconds")?);
+    let (text, _) = peer_meter.measure(duckdb.request(&json!({ "sql": query.sql }))).await;
+    walls[2].push(text?["seconds"].as_f64().context("no seconds")?);
     Ok(())
 }
 

@@ -1,8 +1,11 @@
 //! What a server has consumed, from `/proc`. A counter that the kernel lacks is NaN.
 
 use std::fs::read_to_string;
+use std::time::Instant;
 
 use cluster_e2e::measure;
+
+use crate::report::Table;
 
 /// The totals of a server so far, or its share for one operation.
 #[derive(Clone, Copy)]
@@ -36,6 +39,59 @@ impl Usage {
             context_switches: (self.context_switches - before.context_switches) / count,
             written_bytes: (self.written_bytes - before.written_bytes) / count,
         }
+    }
+}
+
+/// What a system consumes during its turns.
+pub struct Meter {
+    system: String,
+    pids: Vec<u32>,
+    /// The usage of each operation.
+    operations: Vec<Usage>,
+}
+
+impl Meter {
+    pub fn new(system: &str, pids: Vec<u32>) -> Meter {
+        Meter { system: system.into(), pids, operations: Vec::new() }
+    }
+
+    /// Runs an operation, while no other system has one. Also returns its seconds.
+    pub async fn measure<T>(&mut self, operation: impl Future<Output = T>) -> (T, f64) {
+        let before = self.read();
+        let begun = Instant::now();
+        let outcome = (operation.await, begun.elapsed().as_secs_f64());
+        self.operations.push(self.read().per_operation(before, 1));
+        outcome
+    }
+
+    fn read(&self) -> Usage {
+        let each = Vec::from_iter(self.pids.iter().map(|pid| Usage::of(*pid)));
+        Usage {
+            cpu_seconds: each.iter().map(|usage| usage.cpu_seconds).sum(),
+            context_switches: each[0].context_switches,
+            written_bytes: each.iter().map(|usage| usage.written_bytes).sum(),
+        }
+    }
+
+    /// Prints the mean cost of a query on each system.
+    pub fn print<'a>(meters: impl IntoIterator<Item = &'a Meter>) {
+        let head = ["system", "CPU, ms", "context switches", "bytes written"];
+        let mut table = Table::new("The mean cost of a query", &head);
+        for Meter { system, operations, .. } in meters {
+            let mean = |figure: fn(&Usage) -> f64| {
+                format!(
+                    "{:.0}",
+                    operations.iter().map(figure).sum::<f64>() / operations.len() as f64
+                )
+            };
+            table.row(vec![
+                system.clone(),
+                mean(|usage| usage.cpu_seconds * 1e3),
+                mean(|usage| usage.context_switches),
+                mean(|usage| usage.written_bytes),
+            ]);
+        }
+        table.print();
     }
 }
 

@@ -52,6 +52,14 @@ class Node:
         counters = pathlib.Path(f"/proc/{self.pid}/io").read_text()
         return int(re.findall(r"^write_bytes: (\d+)", counters, re.M)[0])
 
+    def usage(self) -> list[float]:
+        """Returns the CPU time, the context switches and the written bytes.
+
+        The switches are those of the whole machine, because `/proc` forgets a thread that ends.
+        """
+        [switches] = re.findall(r"^ctxt (\d+)", pathlib.Path("/proc/stat").read_text(), re.M)
+        return [self.cpu_seconds(), int(switches), self.written_bytes()]
+
     def peak_mib(self) -> int:
         """Returns the highest resident memory of the process."""
         status = pathlib.Path(f"/proc/{self.pid}/status").read_text()

@@ -90,14 +90,15 @@ class Cost(NamedTuple):
 
     seconds: float
     cpu_seconds: float
+    context_switches: float
     written_bytes: float
 
 
 def cost(node: Node, *steps: Callable[[], object]) -> Cost:
     """Runs some steps."""
-    cpu, written = node.cpu_seconds(), node.written_bytes()
+    before = node.usage()
     taken = sum(seconds(step) for step in steps)
-    return Cost(taken, node.cpu_seconds() - cpu, node.written_bytes() - written)
+    return Cost(taken, *(end - start for start, end in zip(before, node.usage(), strict=True)))
 
 
 def inputs(query: str, data: dict[str, pyarrow.Table]) -> dict[str, pyarrow.Table]:
@@ -236,8 +237,9 @@ def run(binary: str) -> None:
         return statistics.geometric_mean(peer / own[mode].seconds for own, peer in results)
 
     row("geometric mean", "", "", ratio(0))
-    head("the events are", "ratio, geometric mean", "CPU, µs", "bytes written")
+    head("the events are", "ratio, geometric mean", "CPU, µs", "context switches", "bytes written")
     for mode, name in enumerate(MODES):
         cpu = sum(own[mode].cpu_seconds for own, _ in results)
         written = sum(own[mode].written_bytes for own, _ in results)
-        row(name, ratio(mode), cpu / events * 1e6, round(written / events))
+        switches = sum(own[mode].context_switches for own, _ in results) / events
+        row(name, ratio(mode), cpu / events * 1e6, f"{switches:.4f}", round(written / events))

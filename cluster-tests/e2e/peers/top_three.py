@@ -85,14 +85,14 @@ class Pathway:
         return set(+self.rows)
 
 
-def cpu_seconds(node: Node, batches: list[Sales]) -> float:
+def usage(node: Node, batches: list[Sales]) -> list[float]:
     """Appends batches one by one, and reads the view after each."""
-    before = node.cpu_seconds()
+    before = node.usage()
     for batch in batches:
         with node.session.cursor().copy("COPY sales FROM STDIN") as copy:
             copy.write("".join(f"{product}\t{amount}\n" for product, amount in batch))
         node.sql("SELECT * FROM best LIMIT 1")
-    return node.cpu_seconds() - before
+    return [end - start for start, end in zip(before, node.usage(), strict=True)]
 
 
 def brute_force(sales: Sales) -> Best:
@@ -122,8 +122,10 @@ def run(binary: str) -> None:
                 [(draw(PRODUCTS), draw(1_000)) for _ in range(BATCH_ROWS)] for _ in range(BATCHES)
             ]
             sales.extend(sale for batch in batches for sale in batch)
-            runs.append((cpu_seconds(node, batches), peer.cpu_seconds(batches)))
+            runs.append([*usage(node, batches), peer.cpu_seconds(batches)])
         assert set(node.sql("TABLE best")) == peer.finish() == brute_force(sales)
-    own, other = (statistics.median(each) / BATCHES * 1e3 for each in zip(*runs[1:], strict=True))
-    head("rows in a batch", "Alluvium, CPU ms", "Pathway, CPU ms", "ratio")
-    row(f"{BATCH_ROWS:,}", own, other, own / other)
+    medians = (statistics.median(each) / BATCHES for each in zip(*runs[1:], strict=True))
+    own, switches, written, other = medians
+    times = ["Alluvium, CPU ms", "Pathway, CPU ms", "ratio"]
+    head("rows in a batch", *times, "Alluvium's context switches", "bytes written")
+    row(f"{BATCH_ROWS:,}", own * 1e3, other * 1e3, own / other, round(switches), round(written))

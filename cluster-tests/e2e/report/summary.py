@@ -49,7 +49,7 @@ def _write_targets(tables: Tables) -> Iterator[Target]:
     yield Target(f"{load}, time of three replicas over one's", replicated, most=1.5)
     for measure, pattern, least in [
         ("`INSERT`, 32 clients", r"`INSERT` \| 32 ", 1.5),
-        ("reads and updates by key, 32 clients", r"(view|key) \| 32 ", 1.0),
+        ("reads and updates, 32 clients", r"(view|key) \| 32 ", 1.0),
         ("statements, one client", r"(`INSERT`|view|key) \| 1 ", 0.8),
     ]:
         name = f"[prepared](#prepared-statements) {measure}, rate over PostgreSQL's"
