@@ -53,6 +53,17 @@ async def parameters(pool):
             assert found == types.split(), (sql, found)
 
 
+async def long_numbers(pool):
+    """asyncpg sends the float 19.99 as a NUMERIC of 50 digits."""
+    price = await pool.fetchval("SELECT $1::numeric(10, 2)", 19.99)
+    assert price == decimal.Decimal("19.99"), price
+    prices = await pool.fetchval("SELECT $1::numeric(10, 2)[]", [19.99, 1234567.5, None])
+    assert prices == [decimal.Decimal("19.99"), decimal.Decimal("1234567.50"), None], prices
+    sql = "SELECT id FROM rides WHERE fare = ANY($1) ORDER BY id"
+    found = await pool.fetch(sql, [0.1, 0.25, 24.75, 1234567])
+    assert [row["id"] for row in found] == [1, 99], found
+
+
 async def mistakes(pool):
     await fails(asyncpg.UndefinedTableError, pool.fetch("SELECT * FROM ride WHERE id = $1", 1))
     await fails(asyncpg.PostgresSyntaxError, pool.fetch("SELECT 1 +"))
@@ -81,7 +92,7 @@ async def main():
         # The pool resets a session that it takes back.
         await pool.execute("SET TIME ZONE 'UTC'")
         assert await pool.fetchval("SHOW TimeZone") == "Asia/Tokyo"
-        for check in (parameters, mistakes, cursors):
+        for check in (parameters, long_numbers, mistakes, cursors):
             await check(pool)
     print("ok")
 

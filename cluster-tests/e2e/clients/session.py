@@ -242,6 +242,8 @@ def parameters(db):
     for value in (
         decimal.Decimal("1E-12"),
         decimal.Decimal("-1.5E+20"),
+        [decimal.Decimal("9" * 30), decimal.Decimal("0.4")],
+        [decimal.Decimal("0.123456789012345"), None],
         datetime.datetime(9999, 12, 31, 23, 59, 59),
         datetime.datetime(1, 1, 2, tzinfo=datetime.UTC),
         datetime.timedelta(days=-1, seconds=5),

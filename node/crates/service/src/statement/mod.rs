@@ -37,7 +37,8 @@ use alluvium_query::{
     WriteProgress, WriteState,
 };
 use alluvium_runtime::ingest::streams::Streams;
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::compute::{CastOptions, cast_with_options};
+use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use arrow::record_batch::{RecordBatch, RecordBatchOptions};
 use futures::{FutureExt, StreamExt};
 use tokio::runtime::Handle;
@@ -438,8 +439,12 @@ fn described_schema(schema: &SchemaRef, asked: &StatementRequest) -> Result<Sche
     match &asked.told {
         Some(told) if told.fields().len() == schema.fields().len() && scale_varies(asked) => {
             let fields = told.fields().iter().zip(schema.fields()).map(|(told, planned)| {
-                let are_decimals =
-                    told.data_type().is_decimal() && planned.data_type().is_decimal();
+                let are_decimals = match (told.data_type(), planned.data_type()) {
+                    (DataType::List(told), DataType::List(planned)) => {
+                        told.data_type().is_decimal() && planned.data_type().is_decimal()
+                    }
+                    (told, planned) => told.is_decimal() && planned.is_decimal(),
+                };
                 let data_type = if are_decimals { planned } else { told }.data_type();
                 Field::clone(told).with_data_type(data_type.clone())
             });
@@ -457,7 +462,10 @@ fn described_schema(schema: &SchemaRef, asked: &StatementRequest) -> Result<Sche
 /// Returns true if the scale of decimal results depends on the values of parameters, and the
 /// protocol sends each number with a scale of its own.
 fn scale_varies(asked: &StatementRequest) -> bool {
-    let is_numeric = |it: &Parameter| matches!(it.column_type, ColumnType::Numeric { .. });
+    let is_numeric = |it: &Parameter| match &it.column_type {
+        ColumnType::List(item) => matches!(**item, ColumnType::Numeric { .. }),
+        other => matches!(other, ColumnType::Numeric { .. }),
+    };
     asked.protocol == Protocol::Postgres && asked.parameters.iter().any(is_numeric)
 }
 
@@ -470,7 +478,9 @@ fn cast_to_described(batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBat
         if column.data_type() == field.data_type() {
             return Ok(column.clone());
         }
-        arrow::compute::cast(column, field.data_type())
+        // A value that does not fit must fail instead of becoming null.
+        let options = CastOptions { safe: false, ..CastOptions::default() };
+        cast_with_options(column, field.data_type(), &options)
     });
     let columns = columns.collect::<Result<Vec<_>, _>>().map_err(internal)?;
     let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));

@@ -222,11 +222,28 @@ pub fn without_exponent(text: &str) -> Result<String, SqlError> {
 }
 
 /// Returns the narrowest NUMERIC that holds the number as written. Clients send no precision.
+///
+/// A number of more than 38 digits, as a driver makes of a float, loses places after the point.
 pub fn numeric_of(text: &str) -> ColumnType {
+    common_numeric([text])
+}
+
+/// Like [`numeric_of`], for the one type of several numbers.
+fn common_numeric<'a>(numbers: impl IntoIterator<Item = &'a str>) -> ColumnType {
     let digits = |part: &str| part.bytes().filter(u8::is_ascii_digit).count();
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let scale = digits(fraction).min(38);
-    let precision = (digits(whole) + scale).clamp(1, 38);
+    // The most digits before the point, with and without leading zeros, and after it.
+    let mut written = 0;
+    let mut needed = 0;
+    let mut places = 0;
+    for text in numbers {
+        let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+        written = written.max(digits(whole));
+        needed = needed.max(digits(whole.trim_start_matches(['-', '+', '0'])));
+        places = places.max(digits(fraction));
+    }
+    // Rounding may carry into one more digit.
+    let scale = if needed + places <= 38 { places } else { 37_usize.saturating_sub(needed) };
+    let precision = (written + places).clamp(1, 38);
     let small = |number: usize| u8::try_from(number).expect("at most 38");
     ColumnType::Numeric { precision: small(precision), scale: small(scale) }
 }
@@ -246,25 +263,25 @@ fn bytes(text: &str) -> Result<String, SqlError> {
 
 fn list(item: &ColumnType, text: &str) -> Result<String, SqlError> {
     let values = array_items(text)?;
+    if let ColumnType::Numeric { .. } = item {
+        return numeric_list(&values);
+    }
     let items = values.iter().map(|value| literal(item, value.as_deref()));
     let items = items.collect::<Result<Vec<String>, SqlError>>()?;
-    let item = match item {
-        ColumnType::Numeric { .. } => common_numeric(&values)?,
-        other => other.clone(),
-    };
     Ok(format!("CAST(ARRAY[{}] AS {item}[])", items.join(", ")))
 }
 
-/// Returns the narrowest NUMERIC that holds all the numbers as written.
-fn common_numeric(values: &[Option<String>]) -> Result<ColumnType, SqlError> {
-    let (mut whole_max, mut scale_max) = (1, 0);
-    for text in values.iter().flatten() {
-        if let ColumnType::Numeric { precision, scale } = numeric_of(&without_exponent(text)?) {
-            whole_max = whole_max.max(precision - scale);
-            scale_max = scale_max.max(scale);
-        }
-    }
-    Ok(ColumnType::Numeric { precision: (whole_max + scale_max).min(38), scale: scale_max })
+/// Casts each number to the type of the array. DataFusion would choose the largest of their
+/// scales, which may leave no room for the largest number.
+fn numeric_list(values: &[Option<String>]) -> Result<String, SqlError> {
+    let plain = |text: &str| without_exponent(text.trim());
+    let numbers = values.iter().map(|value| value.as_deref().map(plain).transpose());
+    let numbers = numbers.collect::<Result<Vec<Option<String>>, SqlError>>()?;
+    let item = common_numeric(numbers.iter().flatten().map(String::as_str));
+    let items = Vec::from_iter(numbers.iter().map(|number| {
+        format!("CAST({} AS {item})", number.as_deref().map_or_else(|| "NULL".into(), quoted))
+    }));
+    Ok(format!("CAST(ARRAY[{}] AS {item}[])", items.join(", ")))
 }
 
 /// Parses the elements of an array literal such as `{1,2,NULL,"a b"}`.

@@ -3,7 +3,9 @@
 use alluvium_core::schema::ColumnType;
 use alluvium_formats::sql::dialect::Sql;
 use alluvium_sql::error::SqlError;
-use alluvium_sql::parser::parameters::{Parameter, Placeholders, quoted, without_exponent};
+use alluvium_sql::parser::parameters::{
+    Parameter, Placeholders, numeric_of, quoted, without_exponent,
+};
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
 fn put(sql: &str, values: &[(ColumnType, Option<&str>)]) -> Result<String, SqlError> {
@@ -41,6 +43,15 @@ fn numbers_keep_their_digits() {
     let numeric = ColumnType::Numeric { precision: 38, scale: 10 };
     let text = put("$1", &[(numeric, Some("-35.95"))]).unwrap();
     assert_eq!(text, "CAST ( '-35.95' AS NUMERIC ( 4 , 2 ) )");
+}
+
+#[test]
+fn a_number_of_too_many_digits_keeps_those_before_the_point() {
+    let numeric = |precision, scale| ColumnType::Numeric { precision, scale };
+    let float = "19.989999999999998436805981327779591083526611328125";
+    assert_eq!(numeric_of(float), numeric(38, 35));
+    assert_eq!(numeric_of(&format!("-0.{}", "9".repeat(38))), numeric(38, 38));
+    assert_eq!(numeric_of(&format!("0.{}", "9".repeat(39))), numeric(38, 37));
 }
 
 #[test]
