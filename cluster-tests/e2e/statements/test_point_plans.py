@@ -4,10 +4,12 @@ Two schemas get the same statements. The session of one has `alluvium.plan_cache
 """
 
 import itertools
+import random
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, date, datetime
+from decimal import Decimal
 from uuid import UUID
 
 import psycopg
@@ -85,13 +87,55 @@ PLAIN = {
     "big": ("BIGINT", 7, -(2**63)),
     "single": ("REAL", "1.5", "-3e38"),
     "wide": ("DOUBLE PRECISION", -0.1, 1e-300),
-    "price": ("NUMERIC(9, 2)", "0.50", "-9999999.99"),
+    "price": ("NUMERIC(9, 2)", Decimal("0.50"), Decimal("-9999999.99")),
     "label": ("VARCHAR(200)", "", "\u00ff" * 100),
     "token": ("UUID", UUID(TOKEN + "a"), UUID(int=2**128 - 1)),
     "day": ("DATE", date(2026, 2, 3), date(1, 1, 1)),
     "at": ("TIMESTAMP", datetime(2026, 2, 3, 4), datetime(1901, 2, 3, 4, 5, 6, 7)),
     "zoned": ("TIMESTAMPTZ", datetime(2026, 2, 3, tzinfo=UTC), datetime(1969, 1, 1, tzinfo=UTC)),
 }
+MEASURED = ["measures WHERE third", "sets WHERE id"]
+
+#: The number of groups from which a ranking is stored.
+LARGE_FOLD = 20_000
+TOTALS = "SELECT id, sum(points) AS total, max(score) AS score FROM scores GROUP BY id"
+RANKED = [
+    "CREATE STREAM scores (id INT, board INT, points INT, score FLOAT8) WITH (partitions = 2)",
+    f"CREATE MATERIALIZED VIEW totals AS {TOTALS}",
+    "CREATE INDEX ON totals (total DESC, id)",
+    "CREATE INDEX ON totals (score DESC NULLS LAST, id)",
+    f"CREATE MATERIALIZED VIEW sums AS {TOTALS}",
+    "CREATE VIEW best AS SELECT * FROM sums ORDER BY total DESC, id LIMIT 10",
+    f"CREATE MATERIALIZED VIEW top AS {TOTALS} ORDER BY score DESC, id LIMIT 10",
+    "CREATE VIEW names AS SELECT id FROM sums ORDER BY total, id LIMIT 4",
+    "CREATE VIEW runners_up AS SELECT id FROM sums ORDER BY total, id LIMIT 4 OFFSET 1",
+    f"""CREATE MATERIALIZED VIEW flowing WITH (dataflow = true) AS
+        {TOTALS} ORDER BY total DESC, id LIMIT 9""",
+    """CREATE MATERIALIZED VIEW boards AS SELECT * FROM (SELECT board, id,
+        row_number() OVER (PARTITION BY board ORDER BY points DESC, id) AS place FROM scores) AS s
+        WHERE place <= 30""",
+    """CREATE VIEW shares AS
+        SELECT id, total, total / id AS share FROM sums ORDER BY total DESC, id LIMIT 5""",
+]
+RANKINGS = [
+    ("SELECT id, total FROM totals ORDER BY total DESC, id LIMIT 10", [()] * 2),
+    ("SELECT * FROM totals WHERE id = %s", [(9,), (8,), (-1,), (None,)]),
+    ("SELECT * FROM best", [()] * 2),
+    ("SELECT * FROM totals ORDER BY score DESC NULLS LAST, id LIMIT %s", [(3,), (128,), (129,)]),
+    ("SELECT id FROM best ORDER BY score, id DESC LIMIT %s", [(3,), (20,)]),
+    ("SELECT score, id FROM top", [()] * 2),
+    ("SELECT total FROM top ORDER BY id LIMIT %s", [(3,), (20,)]),
+    ("SELECT * FROM names", [()] * 2),
+    ("SELECT * FROM flowing ORDER BY total DESC NULLS LAST, id", [()] * 2),
+    ("SELECT id FROM boards WHERE board = %s ORDER BY place DESC", [(1,), (2,), (99,)]),
+    ("SELECT * FROM shares ORDER BY total DESC, id", [()] * 2),
+]
+PLANNED_RANKINGS = [
+    ("SELECT * FROM runners_up", [()] * 3),
+    ("SELECT * FROM top WHERE id = %s", [(1,), (9,), (LARGE_FOLD,)]),
+    ("SELECT * FROM boards ORDER BY place, board", [()] * 3),
+    ("SELECT id FROM totals ORDER BY score, id LIMIT 3", [()] * 3),
+]
 
 
 def plain_statements():
@@ -329,15 +373,99 @@ class PointPlans(case.Case):
     def test_keys_of_each_type(self):
         self.start(1, OBJECTS[0])
         for name, (kind, *values) in PLAIN.items():
+            # A primary key cannot have a float.
             if kind in ("REAL", "DOUBLE PRECISION"):
                 continue
             self.define(f"CREATE TABLE by_{name} (id {kind} PRIMARY KEY, n INT NOT NULL)")
             runs = [(value,) for value in values]
             upsert = f"INSERT INTO by_{name} AS t VALUES (%s, 1) ON CONFLICT (id) DO UPDATE SET"
             for text in [f"{upsert} n = t.n + 1", f"SELECT * FROM by_{name} WHERE id = %s"]:
-                self.compare(text, runs * 3)
+                self.check([(text, runs * 3)])
             self.compare(f"UPDATE by_{name} SET n = %s WHERE id = %s", [(None, values[0])] * 2)
             self.compare(f"SELECT * FROM by_{name} ORDER BY id", [()])
+
+    def test_keys_that_share_a_column(self):
+        """A search of recent events must compare all columns of a key, also in a block."""
+        self.start(1, OBJECTS[0])
+        choose = random.Random(41).choice
+        for name, key in [("numbers", "id, kind"), ("texts", "kind, id")]:
+            self.define(f"""CREATE TABLE {name} (id BIGINT, kind TEXT, n INT NOT NULL, note TEXT,
+                PRIMARY KEY ({key})) WITH (partitions = 1)""")
+            by_key = "WHERE id = %s AND kind = %s"
+            statements = [
+                f"""INSERT INTO {name} AS t VALUES (%s, %s, 1, 'new')
+                    ON CONFLICT (id, kind) DO UPDATE SET n = t.n + 10, note = NULL RETURNING *""",
+                f"UPDATE {name} SET n = n + 1 {by_key} RETURNING *",
+                f"DELETE FROM {name} {by_key} RETURNING *",
+                f"SELECT * FROM {name} {by_key}",
+            ]
+            keys = list(itertools.product([1, 2], ["a", "a text that is not inlined"]))
+            counts = {False: 0, True: 0}
+            for is_block in [False, True] * 15:
+                with self.transaction() if is_block else ExitStack():
+                    for _ in range(3):
+                        runs = [choose(keys) for _ in range(3)]
+                        counts[is_block] += self.compare(choose(statements), runs)
+                self.compare(statements[-1], keys)
+            self.assertGreater(min(counts.values()), 100)
+            self.compare(f"SELECT * FROM {name} ORDER BY id, kind", [()])
+
+    def test_groups_of_each_type(self):
+        columns = ", ".join(f"{name} {column[0]}" for name, column in PLAIN.items())
+        self.start(1, OBJECTS[0], f"CREATE STREAM log (id INT, {columns}) WITH (partitions = 2)")
+        self.compare(*plain_statements()[2])
+        ordered = [name for name in PLAIN if name not in ("flag", "token")]
+        measures = [
+            *(f"{end}({name}) AS {end}_{name}" for name in ordered for end in ("min", "max")),
+            *(f"{it}({name}) AS {it}_{name}" for name in ("big", "price") for it in ("sum", "avg")),
+            "sum(wide) AS total, stddev(small) AS spread, count(*) AS n",
+        ]
+        self.define(
+            f"""CREATE MATERIALIZED VIEW measures AS
+                SELECT id % 3 AS third, {", ".join(measures)} FROM log GROUP BY 1""",
+            "CREATE MATERIALIZED VIEW sets AS SELECT id, count(DISTINCT small) FROM log GROUP BY 1",
+        )
+        self.check([(f"SELECT * FROM {it} = %s", [(0,), *KEYS]) for it in MEASURED])
+
+        for name, (kind, *values) in PLAIN.items():
+            self.define(f"""CREATE MATERIALIZED VIEW by_{name} AS
+                SELECT count(*) AS n, id, {name} FROM log GROUP BY {name}, id""")
+            lookup = (
+                f"SELECT {name}, n, id, n AS again FROM by_{name} WHERE id = %s AND {name} = %s"
+            )
+            runs = [(number, value) for number in (3, 4) for value in values] * 2
+            self.check([(lookup, runs)], has_plan=kind not in ("REAL", "DOUBLE PRECISION"))
+
+    def test_rankings(self):
+        self.start(1, OBJECTS[0], *RANKED)
+        self.define(f"""INSERT INTO scores SELECT n, n % 7, n % 1000, n::float8 / 8
+            FROM generate_series(1, {LARGE_FOLD}) AS s (n)""")
+        for ranking in RANKINGS:
+            # The first reads of a large fold ask for its stored rows.
+            until(lambda ranking=ranking: self.compare(*ranking) > 0)
+        for event in ["9, 1, 5000, 'NaN'", "8, NULL, NULL, NULL", "9, 1, -9000, -1"]:
+            self.define(f"INSERT INTO scores VALUES ({event})")
+            for is_prepared in (True, False):
+                self.check(RANKINGS, is_prepared)
+        self.check(PLANNED_RANKINGS, has_plan=False)
+
+        # A view shows a transaction's writes only after the commit, and says so.
+        with self.transaction():
+            self.compare("INSERT INTO scores VALUES (7, 1, 9000, 1)", [()])
+            self.check(RANKINGS)
+
+        # Only a companion leaves out a row that fails.
+        self.define("INSERT INTO scores VALUES (0, 0, 99999, 0)")
+        quarantines = "SELECT count(*) FROM system.quarantine WHERE view LIKE '%.shares'"
+        until(lambda: self.node.sql(quarantines) == [(2,)])
+        failing = ("SELECT * FROM shares ORDER BY total DESC, id", [()] * 3)
+        self.check([failing], has_plan=False)
+
+        self.define("GRANT SELECT ON totals, best TO ann")
+        self.sessions = self.connect("ann")
+        self.check(RANKINGS[:3])
+        self.define("CREATE POLICY odd ON totals TO ann USING (id % 2 = 1)")
+        self.check(RANKINGS[:2], has_plan=False)
 
     def test_a_plan_follows_its_session(self):
         self.start(1, OBJECTS[0], OBJECTS[2])

@@ -195,6 +195,40 @@ impl Maintainer<'_> {
         Ok(self.reach(view, plan, pins).await?.snapshot())
     }
 
+    /// Like [`Maintainer::read`], if the copy includes `floor` already and no step is running.
+    #[must_use]
+    pub fn try_read(
+        &self,
+        view: &View,
+        plan: &DataflowPlan,
+        floor: &Frontiers,
+    ) -> Option<Snapshot> {
+        let copy = self.host.copies().ok()?.existing_shard(view.id, plan.shard)?;
+        let state = copy.state.try_read().ok()?;
+        let progress = self.readable(view, plan, &state, self.time_of(plan).ok()?)?;
+        let has_events = floor.iter().all(|(stream, ends)| {
+            ends.0.iter().all(|(partition, end)| *end <= progress.next(*stream, *partition))
+        });
+        has_events.then(|| state.snapshot())
+    }
+
+    /// Returns the progress of a copy that a read at `time` may use, if it has enough events.
+    fn readable<'a>(
+        &self,
+        view: &View,
+        plan: &DataflowPlan,
+        state: &'a State,
+        time: Option<Time>,
+    ) -> Option<&'a Progress> {
+        state.progress_of(plan).filter(|progress| {
+            state.is_readable
+                && time <= progress.time
+                && !is_far_ahead(progress, time)
+                && self.has_erased(view, plan.shard, progress)
+                && (!plan.is_layered() || self.follows_inputs(plan, progress))
+        })
+    }
+
     /// Like [`Maintainer::read`], with the later changes of the rows, or of those with a key.
     pub async fn follow(
         &self,
@@ -223,13 +257,7 @@ impl Maintainer<'_> {
     ) -> Result<ReadGuard, SqlError> {
         let time = self.time_of(plan)?;
         let is_enough = |state: &State| {
-            let progress = state.progress_of(plan).filter(|_| state.is_readable);
-            let progress =
-                progress.filter(|progress| time <= progress.time && !is_far_ahead(progress, time));
-            let progress = progress.filter(|progress| self.has_erased(view, plan.shard, progress));
-            let progress =
-                progress.filter(|it| !plan.is_layered() || self.follows_inputs(plan, it));
-            progress.is_some_and(|progress| {
+            self.readable(view, plan, state, time).is_some_and(|progress| {
                 plan.streams.iter().all(|stream| {
                     let mut pins = pins[&stream.id].1.iter();
                     pins.all(|pin| pin.end <= progress.next(stream.id, pin.partition))

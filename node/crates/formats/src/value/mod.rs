@@ -6,6 +6,7 @@
 pub mod row_format;
 pub mod rules;
 
+use std::cmp::Ordering;
 use std::sync::Arc;
 
 use alluvium_core::routing::KeyBytes;
@@ -13,7 +14,7 @@ use arrow::array::{
     Array, ArrayRef, AsArray as _, BooleanArray, PrimitiveArray, RecordBatch, StringArray,
     StringViewArray, new_null_array,
 };
-use arrow::compute::{cast, concat};
+use arrow::compute::{SortOptions, cast, concat};
 use arrow::datatypes::{
     ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type,
     Int32Type, Int64Type, SchemaRef, TimeUnit, TimestampMicrosecondType,
@@ -101,6 +102,34 @@ impl Value {
         }
     }
 
+    /// Compares plain values of one column as `ORDER BY` does. Any others count as equal.
+    #[must_use]
+    pub fn compare(&self, other: &Value, options: SortOptions) -> Ordering {
+        let null = if options.nulls_first { Ordering::Less } else { Ordering::Greater };
+        // NaN is the largest float, and both zeros are equal.
+        let floats = |one: f64, other: f64| {
+            one.partial_cmp(&other).unwrap_or_else(|| one.is_nan().cmp(&other.is_nan()))
+        };
+        let ascending = match (self, other) {
+            (Value::Null, Value::Null) => Ordering::Equal,
+            (Value::Null, _) => return null,
+            (_, Value::Null) => return null.reverse(),
+            (Value::Boolean(one), Value::Boolean(other)) => one.cmp(other),
+            (Value::SmallInt(one), Value::SmallInt(other)) => one.cmp(other),
+            (Value::Integer(one), Value::Integer(other))
+            | (Value::Date(one), Value::Date(other)) => one.cmp(other),
+            (Value::BigInt(one), Value::BigInt(other))
+            | (Value::Timestamp(one), Value::Timestamp(other))
+            | (Value::TimestampTz(one), Value::TimestampTz(other)) => one.cmp(other),
+            (Value::Real(one), Value::Real(other)) => floats((*one).into(), (*other).into()),
+            (Value::Double(one), Value::Double(other)) => floats(*one, *other),
+            (Value::Numeric(one, ..), Value::Numeric(other, ..)) => one.cmp(other),
+            (Value::Text(one), Value::Text(other)) => one.cmp(other),
+            _ => Ordering::Equal,
+        };
+        if options.descending { ascending.reverse() } else { ascending }
+    }
+
     /// Returns true if the value is plain, and an array of this type could have it.
     #[must_use]
     pub fn has_type(&self, data_type: &DataType) -> bool {
@@ -168,7 +197,8 @@ pub fn key_hash(key: &[Value]) -> Option<u64> {
     Some(alluvium_core::routing::hash(bytes.as_slice()))
 }
 
-/// Builds a batch of at least one row. A row that is too short ends with nulls.
+/// Builds a batch, which needs a row unless all its columns are plain. A row that is too short
+/// ends with nulls.
 ///
 /// # Errors
 /// Fails if a value does not fit its column.
@@ -240,7 +270,7 @@ fn numbers<T: ArrowPrimitiveType>(
 
 #[cfg(test)]
 mod tests {
-    use arrow::array::{BinaryArray, Int64Array};
+    use arrow::array::{BinaryArray, Int64Array, make_comparator};
     use arrow::datatypes::{Field, Schema};
 
     use super::*;
@@ -270,6 +300,24 @@ mod tests {
         let rows = [0, 1, 2].map(|row| row_of(&batch, row, batch.num_columns()));
         assert_eq!(batch_of(&batch.schema(), &rows.each_ref().map(Vec::as_slice)).unwrap(), batch);
         batch_of(&batch.schema(), &[&rows[0][1..]]).unwrap_err();
+    }
+
+    #[test]
+    fn plain_values_sort_like_those_in_an_array() {
+        let first = SortOptions::default();
+        let batch = sample();
+        for column in batch.columns().iter().filter(|column| is_plain(column.data_type())) {
+            for options in [first, first.desc(), first.nulls_last(), !first] {
+                let expected = make_comparator(column, column, options).unwrap();
+                for (one, other) in [(0, 0), (0, 1), (0, 2), (1, 1), (1, 2), (2, 0)] {
+                    let found = Value::at(column, one).compare(&Value::at(column, other), options);
+                    assert_eq!(found, expected(one, other), "{column:?}");
+                }
+            }
+        }
+        let compare = |one, other| Value::Double(one).compare(&Value::Double(other), first);
+        assert_eq!(compare(-f64::NAN, f64::INFINITY), Ordering::Greater);
+        assert_eq!([compare(-0.0, 0.0), compare(-f64::NAN, f64::NAN)], [Ordering::Equal; 2]);
     }
 
     #[test]

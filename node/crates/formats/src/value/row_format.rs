@@ -1,19 +1,24 @@
-//! Encodes the key and decodes the row of a table as plain values, without building arrays.
+//! Encodes the key and decodes the row of a table or view as plain values, without building arrays.
 //!
-//! The bytes are those of Arrow's row format, ascending and with nulls last:
+//! The bytes are those of Arrow's row format. In an ascending column with nulls last, they are:
 //!
 //! ```text
 //! fixed width:  1 | big-endian, sign flipped        null: ff | zeros
 //! text:         2 | blocks       empty: 1           null: ff
 //! block:        8 bytes, or 32 from the fifth on | ff, or in the last one the bytes used
 //! ```
+//!
+//! With nulls first, a null begins with 0. A descending column inverts the bytes of its values,
+//! except for the 1 before one of fixed width.
 
+use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, TimeUnit};
 
-use super::Value;
+use super::{Value, is_plain};
 
 const VALID: u8 = 1;
-const NULL: u8 = 0xff;
+const NULL_FIRST: u8 = 0;
+const NULL_LAST: u8 = 0xff;
 const EMPTY_TEXT: u8 = 1;
 const TEXT: u8 = 2;
 const CONTINUED: u8 = 0xff;
@@ -24,7 +29,7 @@ fn block_sizes() -> impl Iterator<Item = usize> {
     [8; 4].into_iter().chain(std::iter::repeat(32))
 }
 
-/// Encodes a primary key. Returns `None` if one of its values is null or not plain.
+/// Encodes ascending columns. Returns `None` if one of its values is null or not plain.
 #[must_use]
 pub fn encode_key(key: &[Value]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(32);
@@ -75,73 +80,100 @@ fn put_text(mut text: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes the first `width` columns of a row. `columns` has the index and the type of each, in the
-/// order of their encoding. Returns `None` if the row is malformed, or one of those is not plain.
+/// Returns true if [`decode`] can read the first `width` of some columns.
+pub fn can_decode<'a>(
+    mut columns: impl Iterator<Item = (usize, &'a DataType)>,
+    width: usize,
+) -> bool {
+    columns.all(|(column, data_type)| {
+        is_plain(data_type) || width <= column && data_type.primitive_width().is_some()
+    })
+}
+
+/// Decodes the first `width` columns of a row. `columns` has the index, the type and the order of
+/// each, as they are encoded. Returns `None` if the row is malformed, or unless [`can_decode`].
 pub fn decode<'a>(
-    columns: impl Iterator<Item = (usize, &'a DataType)>,
-    mut bytes: &[u8],
+    columns: impl Iterator<Item = (usize, &'a DataType, SortOptions)>,
+    bytes: &[u8],
     width: usize,
 ) -> Option<Vec<Value>> {
     let mut row = vec![Value::Null; width];
-    for (column, data_type) in columns {
-        match row.get_mut(column) {
-            Some(value) => *value = take_value(data_type, &mut bytes)?,
-            // The hidden columns have fixed widths.
-            None => bytes = bytes.get(1 + data_type.primitive_width()?..)?,
+    let mut reader = Reader { bytes, mask: 0 };
+    for (column, data_type, options) in columns {
+        reader.mask = if options.descending { u8::MAX } else { 0 };
+        match (row.get_mut(column), data_type.primitive_width()) {
+            (Some(value), _) => *value = reader.value(data_type)?,
+            (None, Some(skipped)) => reader.bytes = reader.bytes.get(1 + skipped..)?,
+            (None, None) => drop(reader.value(data_type)?),
         }
     }
-    bytes.is_empty().then_some(row)
+    reader.bytes.is_empty().then_some(row)
 }
 
-fn take_value(data_type: &DataType, bytes: &mut &[u8]) -> Option<Value> {
-    let marker = *bytes.split_off_first()?;
-    let value = match data_type {
-        DataType::Utf8 | DataType::Utf8View if marker == TEXT => Value::Text(take_text(bytes)?),
-        DataType::Utf8 | DataType::Utf8View => Value::Text(String::new()),
-        DataType::Boolean => Value::Boolean(*bytes.split_off_first()? != 0),
-        DataType::Int16 => Value::SmallInt(i16::from_be_bytes(take_signed(bytes)?)),
-        DataType::Int32 => Value::Integer(i32::from_be_bytes(take_signed(bytes)?)),
-        DataType::Int64 => Value::BigInt(i64::from_be_bytes(take_signed(bytes)?)),
-        DataType::Float32 => Value::Real(f32::from_be_bytes(in_order(take_signed(bytes)?))),
-        DataType::Float64 => Value::Double(f64::from_be_bytes(in_order(take_signed(bytes)?))),
-        &DataType::Decimal128(precision, scale) => {
-            Value::Numeric(i128::from_be_bytes(take_signed(bytes)?), precision, scale)
-        }
-        DataType::Date32 => Value::Date(i32::from_be_bytes(take_signed(bytes)?)),
-        DataType::Timestamp(TimeUnit::Microsecond, zone) => {
-            let micros = i64::from_be_bytes(take_signed(bytes)?);
-            if zone.is_some() { Value::TimestampTz(micros) } else { Value::Timestamp(micros) }
-        }
-        _ => return None,
-    };
-    Some(if marker == NULL { Value::Null } else { value })
+/// The rest of a row.
+struct Reader<'a> {
+    bytes: &'a [u8],
+    /// The bits that the next column has inverted.
+    mask: u8,
 }
 
-fn take_signed<const WIDTH: usize>(bytes: &mut &[u8]) -> Option<[u8; WIDTH]> {
-    let mut number: [u8; WIDTH] = bytes.split_off(..WIDTH)?.try_into().ok()?;
-    number[0] ^= SIGN;
-    Some(number)
-}
-
-fn take_text(bytes: &mut &[u8]) -> Option<String> {
-    let mut text = Vec::new();
-    for size in block_sizes() {
-        let block = bytes.split_off(..size)?;
-        let used = *bytes.split_off_first()?;
-        if used != CONTINUED {
-            text.extend_from_slice(block.get(..used.into())?);
-            break;
-        }
-        text.extend_from_slice(block);
+impl Reader<'_> {
+    fn value(&mut self, data_type: &DataType) -> Option<Value> {
+        let marker = *self.bytes.split_off_first()?;
+        let value = match data_type {
+            DataType::Utf8 | DataType::Utf8View if marker ^ self.mask == TEXT => {
+                Value::Text(self.text()?)
+            }
+            DataType::Utf8 | DataType::Utf8View => Value::Text(String::new()),
+            DataType::Boolean => Value::Boolean(self.byte()? != 0),
+            DataType::Int16 => Value::SmallInt(i16::from_be_bytes(self.signed()?)),
+            DataType::Int32 => Value::Integer(i32::from_be_bytes(self.signed()?)),
+            DataType::Int64 => Value::BigInt(i64::from_be_bytes(self.signed()?)),
+            DataType::Float32 => Value::Real(f32::from_be_bytes(in_order(self.signed()?))),
+            DataType::Float64 => Value::Double(f64::from_be_bytes(in_order(self.signed()?))),
+            &DataType::Decimal128(precision, scale) => {
+                Value::Numeric(i128::from_be_bytes(self.signed()?), precision, scale)
+            }
+            DataType::Date32 => Value::Date(i32::from_be_bytes(self.signed()?)),
+            DataType::Timestamp(TimeUnit::Microsecond, zone) => {
+                let micros = i64::from_be_bytes(self.signed()?);
+                if zone.is_some() { Value::TimestampTz(micros) } else { Value::Timestamp(micros) }
+            }
+            _ => return None,
+        };
+        Some(if matches!(marker, NULL_FIRST | NULL_LAST) { Value::Null } else { value })
     }
-    String::from_utf8(text).ok()
+
+    fn byte(&mut self) -> Option<u8> {
+        Some(*self.bytes.split_off_first()? ^ self.mask)
+    }
+
+    fn signed<const WIDTH: usize>(&mut self) -> Option<[u8; WIDTH]> {
+        let stored: [u8; WIDTH] = self.bytes.split_off(..WIDTH)?.try_into().ok()?;
+        let mut number = stored.map(|byte| byte ^ self.mask);
+        number[0] ^= SIGN;
+        Some(number)
+    }
+
+    fn text(&mut self) -> Option<String> {
+        let mut text = Vec::new();
+        for size in block_sizes() {
+            let block = self.bytes.split_off(..size)?;
+            let used = self.byte()?;
+            let content = if used == CONTINUED { block } else { block.get(..used.into())? };
+            text.extend(content.iter().map(|byte| byte ^ self.mask));
+            if used != CONTINUED {
+                break;
+            }
+        }
+        String::from_utf8(text).ok()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use arrow::compute::SortOptions;
     use arrow::datatypes::{Field, Schema};
     use arrow::row::{RowConverter, SortField};
     use cluster_fuzz::Target;
@@ -149,6 +181,8 @@ mod tests {
 
     use super::*;
     use crate::value::batch_of;
+
+    const ASCENDING: SortOptions = SortOptions { descending: false, nulls_first: false };
 
     fn types() -> Vec<DataType> {
         let time =
@@ -176,10 +210,13 @@ mod tests {
         .concat()
     }
 
-    fn encoded_by_arrow(row: &[Value]) -> Vec<u8> {
+    fn decoded(bytes: &[u8], options: SortOptions, width: usize) -> Option<Vec<Value>> {
+        decode(types().iter().enumerate().map(|(index, it)| (index, it, options)), bytes, width)
+    }
+
+    fn encoded_by_arrow(row: &[Value], options: SortOptions) -> Vec<u8> {
         let fields = Vec::from_iter(types().into_iter().map(|it| Field::new("c", it, true)));
         let batch = batch_of(&Arc::new(Schema::new(fields)), &[row]).unwrap();
-        let options = SortOptions { descending: false, nulls_first: false };
         let fields = types().into_iter().map(|it| SortField::new_with_options(it, options));
         let rows = RowConverter::new(fields.collect()).unwrap().convert_columns(batch.columns());
         rows.unwrap().row(0).data().to_vec()
@@ -189,14 +226,15 @@ mod tests {
         #[test]
         fn the_bytes_are_those_of_arrow(text in "[aÿ\\x00]{0,70}", number: i64, nulls: u16) {
             let mut row = row(&text, number);
-            prop_assert_eq!(encode_key(&row), Some(encoded_by_arrow(&row)));
+            prop_assert_eq!(encode_key(&row), Some(encoded_by_arrow(&row, ASCENDING)));
 
             (0..row.len()).filter(|it| nulls >> it & 1 == 1).for_each(|it| row[it] = Value::Null);
-            let types = types();
-            let bytes = encoded_by_arrow(&row);
-            for width in [6, row.len()] {
-                let decoded = decode(types.iter().enumerate(), &bytes, width);
-                prop_assert_eq!(decoded.as_deref(), Some(&row[..width]));
+            for options in [ASCENDING, ASCENDING.desc(), ASCENDING.nulls_first(), !ASCENDING] {
+                let bytes = encoded_by_arrow(&row, options);
+                for width in [1, 6, row.len()] {
+                    let decoded = decoded(&bytes, options, width);
+                    prop_assert_eq!(decoded.as_deref(), Some(&row[..width]));
+                }
             }
         }
     }
@@ -207,13 +245,13 @@ mod tests {
         #[test]
         fn row_values() {
             let seeds = [("", 0), ("a text that has more than four blocks", -7)];
-            let seeds = seeds.map(|(text, number)| encoded_by_arrow(&row(text, number)));
+            let seeds = seeds.map(|(text, number)| encoded_by_arrow(&row(text, number), ASCENDING));
             let types = types();
             Target::new("row_values", env!("CARGO_MANIFEST_DIR")).run(seeds.to_vec(), |input| {
-                let Some(row) = decode(types.iter().enumerate(), input, types.len()) else {
-                    return;
-                };
-                assert!(row.iter().zip(&types).all(|(value, data_type)| value.has_type(data_type)));
+                for options in [ASCENDING, !ASCENDING] {
+                    let row = decoded(input, options, types.len()).unwrap_or_default();
+                    assert!(row.iter().zip(&types).all(|(value, it)| value.has_type(it)));
+                }
             });
         }
     }

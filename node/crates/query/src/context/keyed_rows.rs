@@ -19,9 +19,11 @@ use alluvium_formats::rows::key_hashes;
 use alluvium_formats::value::{self, Value};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::conform;
-use arrow::array::{Array, ArrayRef, AsArray, NullArray, RecordBatch, make_comparator};
+use arrow::array::{
+    Array, ArrayAccessor, ArrayRef, AsArray, NullArray, RecordBatch, make_comparator,
+};
 use arrow::compute::{SortOptions, cast, concat_batches};
-use arrow::datatypes::{DataType, SchemaRef};
+use arrow::datatypes::{DataType, Int32Type, Int64Type, SchemaRef};
 
 use super::Context;
 use crate::events::Keys;
@@ -35,8 +37,9 @@ pub(crate) const KEYS_MAX: usize = 16;
 /// The most events that are searched for a key. A copy that lags by more had better step.
 const SEARCHED_EVENTS_MAX: u64 = 16_384;
 
-/// The most events by which a stored row may lag before it is worth reading again.
-const NEAR_EVENTS_MAX: u64 = 32;
+/// The most events by which a stored row may lag before it is worth reading again. A busy copy
+/// normally lags by fewer, and another read finds no newer row unless the copy has stepped.
+const NEAR_EVENTS_MAX: u64 = 1_024;
 
 /// The place of the row that a key has at a frontier.
 enum Latest<'a> {
@@ -148,16 +151,39 @@ pub(crate) async fn values_at(
     let (stored, applied) =
         read_copy(context, plan, partition, |copy, plan| copy.values(plan, key))?;
     let (tail, range) = pin_unapplied(context, table, partition, &applied, frontier).await?;
-    let has_key = |events: &RecordBatch, row| {
-        key_columns().all(|(column, value)| value.is_at(events.column(column), row))
+    let (first_column, first_value) = key_columns().next()?;
+    let find = |events: &RecordBatch, mut rows: Range<usize>| loop {
+        let row = last_row_with(first_value, events.column(first_column), rows.clone())?;
+        if key_columns().skip(1).all(|(column, value)| value.is_at(events.column(column), row)) {
+            return Some(row);
+        }
+        rows.end = row;
     };
-    Some(match latest(table, &tail, range, |events| Some(move |row| has_key(events, row)))? {
+    Some(match latest(table, &tail, range, |events| Some(move |rows| find(events, rows)))? {
         Latest::Stored => stored,
         Latest::Deleted => None,
         Latest::Event(events, row) => {
             Some(value::row_of(events, row, event_columns(table).deleted))
         }
     })
+}
+
+/// Returns the last of some rows in which a column has a value. The usual types of keys are
+/// compared in place, because a busy table has hundreds of events to search.
+fn last_row_with(value: &Value, column: &dyn Array, mut rows: Range<usize>) -> Option<usize> {
+    fn last<A: ArrayAccessor<Item: PartialEq>>(
+        column: A,
+        value: &A::Item,
+        mut rows: Range<usize>,
+    ) -> Option<usize> {
+        rows.rfind(|row| column.value(*row) == *value && column.is_valid(*row))
+    }
+    match (value, column.data_type()) {
+        (Value::BigInt(it), DataType::Int64) => last(column.as_primitive::<Int64Type>(), it, rows),
+        (Value::Integer(it), DataType::Int32) => last(column.as_primitive::<Int32Type>(), it, rows),
+        (Value::Text(it), DataType::Utf8View) => last(column.as_string_view(), &it.as_str(), rows),
+        _ => rows.rfind(|row| value.is_at(column, *row)),
+    }
 }
 
 /// Returns true if `applied` lacks only a few events of `frontier`.
@@ -184,7 +210,9 @@ pub(crate) async fn row_at(
             make_comparator(events.column(*column), value, SortOptions::default()).ok()
         });
         let comparators = comparators.collect::<Option<Vec<_>>>()?;
-        Some(move |row| comparators.iter().all(|compare| compare(row, 0).is_eq()))
+        Some(move |mut rows: Range<usize>| {
+            rows.rfind(|row| comparators.iter().all(|compare| compare(*row, 0).is_eq()))
+        })
     };
     match latest(table, &tail, range, matcher)? {
         Latest::Stored => Some(stored),
@@ -250,21 +278,23 @@ fn with_type(values: &ArrayRef, data_type: &DataType) -> Option<ArrayRef> {
 }
 
 /// Finds the row of a key at the end of `range`. The stored one includes the events before its
-/// start, and perhaps later ones of `tail`. `matcher` returns a test for the key in some events.
-fn latest<'a, HasKey: Fn(usize) -> bool>(
+/// start, and perhaps later ones of `tail`. `matcher` returns a search for the last row with the
+/// key among some rows of a batch.
+fn latest<'a, Search: Fn(Range<usize>) -> Option<usize>>(
     table: &Stream,
     tail: &'a [TailPin],
     range: Range<Offset>,
-    matcher: impl Fn(&'a RecordBatch) -> Option<HasKey>,
+    matcher: impl Fn(&'a RecordBatch) -> Option<Search>,
 ) -> Option<Latest<'a>> {
     let at = event_columns(table);
     let mut has_later_event = false;
     for TailPin { first, rows: events } in tail.iter().rev() {
-        let has_key = matcher(events)?;
-        let skipped = to_usize(range.start.0.saturating_sub(first.0));
-        for row in (skipped..events.num_rows()).rev() {
+        let search = matcher(events)?;
+        let mut rows = to_usize(range.start.0.saturating_sub(first.0))..events.num_rows();
+        while let Some(row) = search(rows.clone()) {
+            rows.end = row;
             // An event of a snapshot only repeats a row.
-            if !has_key(row) || events.column(at.snapshot).is_valid(row) {
+            if events.column(at.snapshot).is_valid(row) {
                 continue;
             }
             if range.end <= first.advance(row as u64) {

@@ -101,13 +101,13 @@ struct Entries<T> {
 pub(crate) struct CachedPlan {
     /// The views of the query that a companion may come to serve better.
     computed: Vec<ReferencedView>,
-    view: Arc<View>,
-    stream: String,
+    pub(super) view: Arc<View>,
+    pub(super) stream: String,
     selection: Selection,
-    plan: Arc<dyn ExecutionPlan>,
+    pub(super) plan: Arc<dyn ExecutionPlan>,
     tag: CommandTag,
     /// The parameter comparisons, if this is a generic plan.
-    lookup: Option<Lookup>,
+    pub(super) lookup: Option<Lookup>,
 }
 
 /// A cached plan, bound to the parameters of one execution.

@@ -45,8 +45,8 @@ pub(crate) struct InsertTemplate {
 #[derive(Debug)]
 pub(crate) enum Cell {
     Constant(ScalarValue),
-    /// The index of a parameter that has the type of its column, another integer type, or text
-    /// for a UUID or a date.
+    /// The index of a parameter that has the type of its column, another integer type or
+    /// precision, or text for a UUID or a date.
     Parameter(usize),
     Now,
 }
@@ -207,6 +207,18 @@ impl Cell {
         self.bind(column_type, parameters, 0).filter(|value| !value.is_null())?.to_array().ok()
     }
 
+    /// Like [`Cell::bind_key`].
+    pub(crate) fn bind_key_value(
+        &self,
+        column_type: &ColumnType,
+        parameters: &[Parameter],
+    ) -> Option<Value> {
+        if matches!(self, Cell::Now) {
+            return None;
+        }
+        self.bind_value(column_type, parameters, 0).filter(|value| *value != Value::Null)
+    }
+
     /// Reads an expression in a session with this time zone.
     pub(crate) fn of(
         expr: &Expr,
@@ -227,6 +239,7 @@ impl Cell {
                 let given = &parameters.get(index)?.column_type;
                 let fits = given == column_type
                     || (is_integer(given) && is_integer(column_type))
+                    || (is_numeric(given) && is_numeric(column_type))
                     || (*given == ColumnType::Text
                         && matches!(column_type, ColumnType::Uuid | ColumnType::Date));
                 return fits.then_some(Cell::Parameter(index));
@@ -246,6 +259,10 @@ impl Cell {
 
 pub(crate) fn is_integer(column_type: &ColumnType) -> bool {
     matches!(column_type, ColumnType::SmallInt | ColumnType::Integer | ColumnType::BigInt)
+}
+
+fn is_numeric(column_type: &ColumnType) -> bool {
+    matches!(column_type, ColumnType::Numeric { .. })
 }
 
 /// Reads a value in the form in which the log stores it, unless the text is unusual.

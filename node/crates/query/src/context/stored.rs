@@ -74,6 +74,16 @@ pub struct Followed {
 }
 
 impl StoredRows {
+    /// Returns the rows of a dataflow or a companion.
+    pub(crate) fn of_view(ReferencedView { view, compiled }: ReferencedView) -> Option<StoredRows> {
+        let fields = compiled.schema.fields();
+        Some(StoredRows {
+            schema: nullable(fields),
+            key: (0..fields.len()).collect(),
+            rows: RowsTable::new(view, compiled.dataflow.clone()?),
+        })
+    }
+
     /// Returns the generation.
     #[must_use]
     pub fn id(&self) -> ViewId {
@@ -178,14 +188,7 @@ impl ReadStored for Context {
         let (streams, views) = self.host.catalogs();
         let view = views.get(name).map(|entry| &entry.current);
         if let Some(view) = view {
-            let Some(ReferencedView { view, compiled }) = self.with_rows(view, &streams, &views)?
-            else {
-                return Ok(None);
-            };
-            let (schema, key) =
-                (nullable(compiled.schema.fields()), (0..compiled.schema.fields().len()).collect());
-            let rows = compiled.dataflow.clone().map(|plan| RowsTable::new(view, plan));
-            return Ok(rows.map(|rows| StoredRows { schema, key, rows }));
+            return Ok(self.with_rows(view, &streams, &views)?.and_then(StoredRows::of_view));
         }
         let Some(table) = streams.get(name).filter(|it| it.definition.schema.is_table()) else {
             return Ok(None);

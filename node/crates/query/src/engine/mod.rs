@@ -143,15 +143,18 @@ impl Engine {
         statements::point::try_read(self.inner.context(), prepared, execution)
     }
 
-    /// Like [`Engine::try_read`], for a table whose values need no array and no cast to `schema`.
+    /// Like [`Engine::try_read`], for up to `rows_max` rows whose values need no array and no cast
+    /// to `schema`. It also reads a short range of stored rows.
     #[must_use]
-    pub fn try_read_row(
+    pub fn try_read_values(
         &self,
         prepared: &PreparedPlan,
         execution: Execution<'_>,
         schema: &arrow::datatypes::Schema,
-    ) -> Option<crate::RowResult> {
-        statements::point::try_read_row(self.inner.context(), prepared, execution, schema)
+        rows_max: u64,
+    ) -> Option<crate::ValueRows> {
+        let context = self.inner.context();
+        statements::point::try_read_values(context, prepared, execution, schema, rows_max)
     }
 
     /// Parses and authorizes a `COPY … FROM STDIN` statement.

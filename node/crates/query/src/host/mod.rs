@@ -33,7 +33,7 @@ pub use self::system::{
     ViewRow,
 };
 pub use self::views::{
-    CutRead, CutSource, ViewHistory, ViewHost, ViewPartition, ViewRead, outdated_notice,
+    CutRead, CutSource, GroupRead, ViewHistory, ViewHost, ViewPartition, ViewRead, outdated_notice,
     quarantine_notice, quarantined_rows_notice,
 };
 pub use alluvium_dataflow::pins::Freshness;

@@ -19,8 +19,8 @@ use alluvium_dataflow::host::FoldState;
 use alluvium_dataflow::silence::SilentPeers;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::view::ViewChange;
-use alluvium_views::fold::Groups;
-use alluvium_views::fold::Selection;
+use alluvium_views::fold::{GroupLookup, Groups, Keys, Selection};
+use arrow::array::ArrayRef;
 use arrow::record_batch::RecordBatch;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -156,6 +156,11 @@ pub trait ViewHost: Send + Sync {
         Err(without_views())
     }
 
+    /// Reads the group of one key linearizably, if that needs no wait and does not fail.
+    fn try_read_group(&self, _view: &View, _read: &GroupLookup, _key: &Keys) -> Option<GroupRead> {
+        None
+    }
+
     /// Reads views of one stream at a single frontier, and returns one result for each, in order.
     ///
     /// By default, the views are read one by one until their frontiers agree.
@@ -256,6 +261,15 @@ pub struct ViewRead {
     /// The frontier up to which the groups include the stream's events.
     pub frontier: Frontier,
     /// The number of events before the frontier that the view has quarantined.
+    pub quarantined: u64,
+}
+
+/// The result of [`ViewHost::try_read_group`].
+#[derive(Debug)]
+pub struct GroupRead {
+    /// The result of each requested aggregate, if the key has a group.
+    pub aggregates: Option<Vec<ArrayRef>>,
+    /// The number of events that the view has quarantined.
     pub quarantined: u64,
 }
 

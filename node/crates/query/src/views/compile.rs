@@ -1,7 +1,7 @@
 //! Compiles a view's query into an incrementally maintained part and a plan that runs at read time.
 
 mod layers;
-mod ranking;
+pub(crate) mod ranking;
 
 use std::fmt::Debug;
 use std::sync::{Arc, OnceLock};

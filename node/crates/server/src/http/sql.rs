@@ -333,7 +333,7 @@ mod tests {
 
     fn running(notices: &[&str]) -> RunningStatement {
         RunningStatement {
-            row: None,
+            values: Vec::new(),
             schema: Arc::new(arrow::datatypes::Schema::empty()),
             as_of: Vec::new(),
             tag: alluvium_query::CommandTag::Select,

@@ -46,9 +46,9 @@ use alluvium_dataflow::silence::SilentPeers;
 use alluvium_query::SqlError;
 use alluvium_query::host::roles::RoleHost;
 use alluvium_query::host::{
-    CatalogHost, CutRead, CutSource, Freshness, HostError, MoveRow, NodeRow, PartitionRow,
-    ProducerRow, QuarantineRow, QueryRow, SegmentRow, SystemHost, ViewChange, ViewHistory,
-    ViewHost, ViewPartition, ViewRead, ViewRow,
+    CatalogHost, CutRead, CutSource, Freshness, GroupRead, HostError, MoveRow, NodeRow,
+    PartitionRow, ProducerRow, QuarantineRow, QueryRow, SegmentRow, SystemHost, ViewChange,
+    ViewHistory, ViewHost, ViewPartition, ViewRead, ViewRow,
 };
 use alluvium_query::host::{FragmentOutput, guard};
 use alluvium_query::read_memory::ReadMemory;
@@ -61,7 +61,7 @@ use alluvium_runtime::peer::Peers;
 use alluvium_runtime::transaction::Transactions;
 use alluvium_runtime::view::Views;
 use alluvium_store::{Segment, Store};
-use alluvium_views::fold::Selection;
+use alluvium_views::fold::{GroupLookup, Keys, Selection};
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -575,6 +575,10 @@ impl ViewHost for NodeHost {
         selection: &Selection,
     ) -> Result<ViewRead, HostError> {
         self.read_groups(view, freshness, selection).await
+    }
+
+    fn try_read_group(&self, view: &View, read: &GroupLookup, key: &Keys) -> Option<GroupRead> {
+        self.read_ready_group(view, read, key)
     }
 
     async fn read_views(

@@ -13,13 +13,15 @@ use alluvium_core::view::{Companion, View, ViewDefinition, ViewEntry};
 use alluvium_dataflow::copies::{CopyStatus, Dataflows};
 use alluvium_dataflow::host::FoldState;
 use alluvium_query::host::{
-    Freshness, HostError, QuarantineRow, ViewChange, ViewHistory, ViewPartition, ViewRead, ViewRow,
+    Freshness, GroupRead, HostError, QuarantineRow, StreamHost, ViewChange, ViewHistory,
+    ViewPartition, ViewRead, ViewRow,
 };
 use alluvium_runtime::ingest::streams::ServedStream;
 use alluvium_runtime::view::{Condition, ServedView, ViewPart};
 use alluvium_store::QuarantinedEvent;
-use alluvium_views::fold::{Keys, Merge, Selection};
+use alluvium_views::fold::{GroupLookup, Keys, Merge, Selection};
 use alluvium_views::plan::Maintained;
+use futures::FutureExt;
 
 use super::NodeHost;
 use crate::view::dataflow_lag::{DELAY_TOLERATED, Lag};
@@ -120,6 +122,30 @@ impl NodeHost {
             return Ok(finish(gathered)?);
         }
         Ok(tokio::task::spawn_blocking(move || finish(gathered)).await.map_err(unavailable)??)
+    }
+
+    /// Reads one group, if this node is the stream's sole voter and has folded all its events.
+    pub(super) fn read_ready_group(
+        &self,
+        view: &View,
+        read: &GroupLookup,
+        key: &Keys,
+    ) -> Option<GroupRead> {
+        let served = self.views.generation(view.id)?;
+        let maintained = maintained(&served).ok()?;
+        let stream = self.served(&maintained.stream).ok()?;
+        let cut = self.local_cut(&stream.stream)?;
+        let ends = Vec::from_iter(cut.0.values().copied());
+        let locations = partitions::locations(&served, &stream).ok()?;
+        let gathered = partitions::gather_ready(&locations, &ends, read.merge().ok()?, key)?;
+
+        // A partition may have folded further events meanwhile.
+        if gathered.frontier != cut {
+            check_frontier(view, &gathered.frontier, &ends, &Freshness::Linearizable).ok()?;
+            check_cut(&stream, &gathered).now_or_never()?.ok()?;
+        }
+        let aggregates = read.finish(&gathered.groups, maintained.disjoint).ok()?;
+        Some(GroupRead { aggregates, quarantined: gathered.quarantined })
     }
 
     fn limited(&self, merge: Merge) -> Merge {

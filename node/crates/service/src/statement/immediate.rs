@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use alluvium_base::clock::Stopwatch;
 use alluvium_formats::value::row_bytes;
 use alluvium_query::host::Freshness;
-use alluvium_query::{CommandTag, Execution, QueryResult, RowResult};
+use alluvium_query::{CommandTag, Execution, QueryResult, ValueRows};
 use arrow::datatypes::SchemaRef;
 use futures::{FutureExt, StreamExt};
 use tokio::sync::mpsc;
@@ -37,10 +37,10 @@ impl StatementService {
         };
 
         let read = || {
-            if let Some(told) = request.told.as_ref().filter(|_| request.takes_values)
-                && let Some(result) = self.engine.try_read_row(prepared, execution, told)
+            if let Some((told, rows_max)) = request.told.as_ref().zip(request.value_rows_max)
+                && let Some(rows) = self.engine.try_read_values(prepared, execution, told, rows_max)
             {
-                return Some(deliver_row(told, permit, result));
+                return Some(deliver_values(told, permit, rows));
             }
             Some(deliver(request, permit, self.engine.try_read(prepared, execution)?))
         };
@@ -54,12 +54,12 @@ impl StatementService {
     }
 }
 
-fn deliver_row(
+fn deliver_values(
     schema: &SchemaRef,
     permit: &StatementPermit,
-    RowResult { row, notices }: RowResult,
+    ValueRows { rows, notices }: ValueRows,
 ) -> Result<RunningStatement, StatementError> {
-    row.iter().try_for_each(|row| permit.count(1, row_bytes(row)))?;
+    rows.iter().try_for_each(|row| permit.count(1, row_bytes(row)))?;
     let schema = SchemaRef::clone(schema);
     let (_, batches) = mpsc::channel(1);
     Ok(RunningStatement {
@@ -67,7 +67,7 @@ fn deliver_row(
         as_of: Vec::new(),
         tag: CommandTag::Select,
         notices,
-        row,
+        values: rows,
         batches,
     })
 }
@@ -89,7 +89,7 @@ fn deliver(
         as_of: result.as_of,
         tag: result.tag,
         notices: result.notices,
-        row: None,
+        values: Vec::new(),
         batches,
     })
 }

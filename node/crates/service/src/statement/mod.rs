@@ -101,8 +101,9 @@ pub struct StatementRequest {
     /// True to return the plan's own schema, with its NOT NULL columns. Protocols that describe a
     /// result before they run it cannot use this, because optimization changes nullability.
     pub exact_schema: bool,
-    /// True if the protocol handler takes [`RunningStatement::row`], and needs no frontier.
-    pub takes_values: bool,
+    /// The most rows that the protocol handler takes as [`RunningStatement::values`], if it needs
+    /// no frontier.
+    pub value_rows_max: Option<u64>,
     /// The protocol over which the request arrived.
     pub protocol: Protocol,
     /// The client that sent the request.
@@ -128,7 +129,7 @@ impl StatementRequest {
             timeout: None,
             told: None,
             exact_schema: false,
-            takes_values: false,
+            value_rows_max: None,
             protocol,
             requester,
             transaction: None,
@@ -148,9 +149,9 @@ pub struct RunningStatement {
     pub tag: CommandTag,
     /// Warnings for the user about the result.
     pub notices: Vec<String>,
-    /// The only row of the result, if the request [takes values](StatementRequest::takes_values)
-    /// and no batch was built.
-    pub row: Option<Vec<Value>>,
+    /// The rows of the result, if the request [takes values](StatementRequest::value_rows_max) and
+    /// no batch was built.
+    pub values: Vec<Vec<Value>>,
     /// The rows of the result. An error is always the last item.
     pub batches: mpsc::Receiver<Result<RecordBatch, StatementError>>,
 }
@@ -292,7 +293,7 @@ impl StatementService {
         async move {
             let ResultHeader { schema, as_of, tag, notices } =
                 begun.await.unwrap_or_else(|_| Err(completion::aborted()))?;
-            Ok(RunningStatement { schema, as_of, tag, notices, row: None, batches })
+            Ok(RunningStatement { schema, as_of, tag, notices, values: Vec::new(), batches })
         }
     }
 

@@ -401,6 +401,16 @@ pub(crate) async fn gather(
     merged.map_err(|error| HostError::Unavailable { reason: error.to_string() })?
 }
 
+/// Like a short [`gather`], if all partitions are local and up to date, and none fails.
+pub(crate) fn gather_ready(
+    locations: &[Location],
+    ends: &[Offset],
+    groups: Merge,
+    keys: &Keys,
+) -> Option<Gathered> {
+    merge(&all_ready(locations, ends)?, groups, keys).ok()
+}
+
 /// Returns the partitions if all are local and up to date. This fast path serves most lookups,
 /// which take less time than setting up the futures of the general path.
 fn all_ready(locations: &[Location], ends: &[Offset]) -> Option<Vec<Fetched>> {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::compute::SortOptions;
-use arrow::datatypes::SchemaRef;
+use arrow::datatypes::{DataType, SchemaRef};
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, Rows, SortField};
 
@@ -141,6 +141,12 @@ impl RowCodec {
             columns[*column] = Some(values);
         }
         conform(&self.schema, columns.into_iter().flatten().collect(), rows.len())
+    }
+
+    /// Returns the index, the type and the order of each column, as they are encoded.
+    pub fn columns(&self) -> impl Iterator<Item = (usize, &DataType, SortOptions)> {
+        let keys = self.all.keys.iter();
+        keys.map(|&(column, options)| (column, self.schema.field(column).data_type(), options))
     }
 
     /// Sorts changes, adds the weights of equal rows, and drops the rows whose weights cancel.

@@ -4,7 +4,8 @@ use std::collections::BinaryHeap;
 use std::ops::{Bound, ControlFlow};
 
 use arrow::array::{ArrayRef, RecordBatch, new_null_array};
-use arrow::datatypes::SchemaRef;
+use arrow::compute::SortOptions;
+use arrow::datatypes::{DataType, SchemaRef};
 use arrow::error::ArrowError;
 
 use super::changes::Changes;
@@ -100,7 +101,14 @@ impl Output {
         [&self.prefix[..], row].concat()
     }
 
-    pub(super) fn starting_with(&self, columns: &[u8]) -> KeyRange {
+    /// Returns the index, the type and the order of each column, as they are encoded.
+    pub fn encoded_columns(&self) -> impl Iterator<Item = (usize, &DataType, SortOptions)> {
+        self.codec.columns()
+    }
+
+    /// Returns the range of the rows whose leading columns have this encoding.
+    #[must_use]
+    pub fn starting_with(&self, columns: &[u8]) -> KeyRange {
         let start = self.key(columns);
         let end = after(&start).expect("the prefix has a byte below 0xff");
         KeyRange { start, end, skipped: 0 }
@@ -229,8 +237,36 @@ impl Output {
         &self,
         stored: &dyn Stored,
         ranges: &[KeyRange],
-        (limit, bytes_max): (usize, usize),
+        limits: (usize, usize),
     ) -> Result<RecordBatch, StepError> {
+        let rows = self.first_stored(stored, ranges, limits)?;
+        Ok(self.codec.decode(rows.iter().map(Vec::as_slice))?)
+    }
+
+    /// Like [`Output::collect`], but leaves each row encoded, with all [`Output::encoded_columns`].
+    ///
+    /// # Errors
+    /// See [`Output::collect`].
+    pub fn collect_encoded(
+        &self,
+        stored: &dyn Stored,
+        ranges: &[KeyRange],
+        limits: (usize, usize),
+    ) -> Result<Vec<Vec<u8>>, StepError> {
+        let rows = self.first_stored(stored, ranges, limits)?;
+        let tail = &self.codec.all.tail;
+        if tail.width() == 0 {
+            return Ok(rows);
+        }
+        Ok(rows.iter().map(|row| tail.complete(row)).collect::<Result<_, _>>()?)
+    }
+
+    fn first_stored(
+        &self,
+        stored: &dyn Stored,
+        ranges: &[KeyRange],
+        (limit, bytes_max): (usize, usize),
+    ) -> Result<Vec<Vec<u8>>, StepError> {
         let mut rows = Vec::new();
         let mut bytes = 0;
         for range in ranges {
@@ -263,7 +299,7 @@ impl Output {
         if bytes_max < bytes {
             return Err(StepError::TooLarge);
         }
-        Ok(self.codec.decode(rows.iter().map(Vec::as_slice))?)
+        Ok(rows)
     }
 
     /// Returns, in stored order, the first `limit` of those rows that lie in one of some sorted

@@ -15,7 +15,7 @@ use alluvium_core::ids::{Offset, PartitionNumber};
 use alluvium_core::schema::table::{NO_ROW, takes_effect};
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, new_null_array};
 use arrow::compute::kernels::zip::zip;
-use arrow::compute::{cast, is_not_null};
+use arrow::compute::{SortOptions, cast, is_not_null};
 use arrow::datatypes::{DataType, Int64Type, SchemaRef, UInt32Type};
 use arrow::error::ArrowError;
 
@@ -136,10 +136,9 @@ impl Upsert {
         Ok(Some(if tail.width() == 0 { row.to_vec() } else { tail.complete(row)? }))
     }
 
-    /// Returns the index and the type of each output column, in the order of their encoding.
-    pub fn encoded_columns(&self) -> impl Iterator<Item = (usize, &DataType)> {
-        let columns = self.output.all.keys.iter().map(|(column, _)| *column);
-        columns.map(|column| (column, self.output.schema.field(column).data_type()))
+    /// Returns the index, the type and the order of each output column, as they are encoded.
+    pub fn encoded_columns(&self) -> impl Iterator<Item = (usize, &DataType, SortOptions)> {
+        self.output.columns()
     }
 
     /// Applies events, of which none may end a snapshot.

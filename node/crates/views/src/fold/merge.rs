@@ -161,10 +161,17 @@ impl Merge {
     /// # Errors
     /// Fails if the definition is invalid.
     pub fn new(definition: Arc<Definition>) -> Result<Merge, DefinitionError> {
-        let layout = Layout::new(definition)?;
+        Merge::with_layout(Arc::new(Layout::new(definition)?), &[])
+    }
+
+    /// Like [`Merge::new`]. See [`Merged::new`] for `kept`.
+    pub(super) fn with_layout(
+        layout: Arc<Layout>,
+        kept: &[bool],
+    ) -> Result<Merge, DefinitionError> {
         Ok(Merge {
-            groups: Merged::new(&layout, &[])?,
-            layout: Arc::new(layout),
+            groups: Merged::new(&layout, kept)?,
+            layout,
             disjoint: false,
             batches: Vec::new(),
             cutoff: None,
@@ -377,12 +384,8 @@ impl Merge {
         if self.layout.order.is_empty() && slots.is_empty() && self.batches.is_empty() {
             slots.push(self.groups.slot(&[]));
         }
-        if self.cutoff.is_some() && !self.disjoint {
-            let Merge { layout, groups, cutoff, .. } = &self;
-            slots.retain(|&slot| {
-                let key = groups.key(slot);
-                !layout.is_dropped_window(&key, groups.lasts[slot as usize], *cutoff)
-            });
+        if !self.disjoint {
+            slots.retain(|&slot| !self.is_dropped(slot));
         }
         if !self.whole.is_empty() {
             let mut passed = Vec::with_capacity(slots.len());
@@ -400,6 +403,13 @@ impl Merge {
             self.batches.push(rows);
         }
         Ok(self.batches)
+    }
+
+    /// Returns true if some partition has dropped its share of the window in a slot.
+    pub(super) fn is_dropped(&self, slot: u32) -> bool {
+        let Merge { layout, groups, cutoff, .. } = self;
+        cutoff.is_some()
+            && layout.is_dropped_window(&groups.key(slot), groups.lasts[slot as usize], *cutoff)
     }
 
     /// Returns the schema of the requested columns.

@@ -4,9 +4,10 @@
 //! need no check. It is valid for one caller, one set of settings and one version of the catalog.
 //!
 //! `table` recognizes the statements that name a whole primary key, and `range` the queries of a
-//! short range of stored rows, which `range_read` reads. A lookup in a fold keeps its cached plan.
-//! [`crate::statements::point`] runs them all.
+//! short range of stored rows, which `range_read` reads. A lookup in a fold keeps its cached plan,
+//! which `group_read` runs for a whole key. [`crate::statements::point`] runs them all.
 
+mod group_read;
 pub(crate) mod range;
 mod range_read;
 mod syntax;
@@ -16,6 +17,7 @@ pub(crate) mod write_queue;
 use std::sync::Arc;
 
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_formats::value::Value;
 use alluvium_sql::parser::Statement;
 use alluvium_sql::parser::parameters::{Parameter, Placeholders};
 use alluvium_sql::settings::SessionSettings;
@@ -44,7 +46,27 @@ pub(crate) enum PointPlan {
 
 /// The point plan of a prepared statement. Its session keeps it, whatever the shared cache evicts.
 #[derive(Debug, Default)]
-pub struct PreparedPlan(Mutex<Option<(Key, CatalogVersion, Arc<PointPlan>)>>);
+pub struct PreparedPlan(Mutex<Option<Arc<KeptPlan>>>);
+
+/// The plan of a prepared statement, and what it was built for.
+#[derive(Debug)]
+pub(crate) struct KeptPlan {
+    /// The statement as the session has prepared it.
+    pub key: Key,
+    pub version: CatalogVersion,
+    pub plan: Arc<PointPlan>,
+    /// The literals that have become the plan's parameters, if the statement has none of its own.
+    pub literals: Vec<Parameter>,
+}
+
+/// The whole result of a short read.
+#[derive(Debug)]
+pub struct ValueRows {
+    /// The selected values of each row.
+    pub rows: Vec<Vec<Value>>,
+    /// Warnings for the client.
+    pub notices: Vec<String>,
+}
 
 /// One execution of a statement in a session.
 #[derive(Clone, Copy, Debug)]
@@ -92,24 +114,41 @@ impl PointPlan {
         };
         Some(PointPlan::Table(Arc::new(template)))
     }
+
+    /// Returns the number of columns in the result of a query.
+    pub fn width(&self) -> Option<usize> {
+        match self {
+            PointPlan::Table(template) => template.returned.as_ref().map(Vec::len),
+            PointPlan::Range(template) => Some(template.returned.len()),
+            PointPlan::Groups(cached) => Some(cached.plan.schema().fields().len()),
+            PointPlan::Append(_) | PointPlan::General => None,
+        }
+    }
 }
 
 impl PreparedPlan {
-    /// Returns the plan if it was built for such an execution, and the version of its catalog.
-    pub(crate) fn get(&self, execution: Execution<'_>) -> Option<(CatalogVersion, Arc<PointPlan>)> {
-        let kept = self.0.lock();
-        let (key, version, plan) = kept.as_ref()?;
-        key.is_of(execution).then(|| (version.clone(), Arc::clone(plan)))
+    /// Returns the plan if it was built for such an execution. Its catalog may be outdated.
+    pub(crate) fn get(&self, execution: Execution<'_>) -> Option<Arc<KeptPlan>> {
+        self.0.lock().as_ref().filter(|kept| kept.key.is_of(execution)).cloned()
     }
 
-    /// Returns true if the kept plan, which may be outdated, selects the row of a key from a table.
-    pub(crate) fn reads_table(&self) -> bool {
-        self.0.lock().as_ref().is_some_and(|(.., plan)| {
-            matches!(&**plan, PointPlan::Table(it) if matches!(it.action, Action::Select(..)))
+    /// Returns true if the kept plan, which may be outdated, only reads.
+    pub(crate) fn is_read(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(|kept| match kept.plan.as_ref() {
+            PointPlan::Table(template) => matches!(template.action, Action::Select(..)),
+            PointPlan::Range(_) | PointPlan::Groups(_) => true,
+            PointPlan::Append(_) | PointPlan::General => false,
         })
     }
 
-    pub(crate) fn set(&self, key: &Key, version: &CatalogVersion, plan: &Arc<PointPlan>) {
-        *self.0.lock() = Some((key.clone(), version.clone(), Arc::clone(plan)));
+    pub(crate) fn set(&self, kept: KeptPlan) {
+        *self.0.lock() = Some(Arc::new(kept));
+    }
+}
+
+impl KeptPlan {
+    /// Returns the values of the plan's parameters in an execution.
+    pub fn parameters<'a>(&'a self, execution: Execution<'a>) -> &'a [Parameter] {
+        if execution.parameters.is_empty() { &self.literals } else { execution.parameters }
     }
 }

@@ -1,16 +1,18 @@
 //! Recognizes the queries whose result is the start of one range in which a dataflow, a table or
-//! an index stores its rows: lookups by leading columns, and first rows.
+//! an index stores its rows: lookups by leading columns, first rows, and all rows of a small view.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use alluvium_core::ids::ViewId;
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Stream;
-use alluvium_core::view::View;
+use alluvium_core::view::{Companion, View};
 use alluvium_formats::columns::{column_type_of_field, log_type};
+use alluvium_formats::value::row_format::can_decode;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_views::dataflow::SortKey;
-use arrow::datatypes::{Field, SchemaRef};
+use arrow::datatypes::{DataType, Field, SchemaRef};
 use datafusion::sql::sqlparser::ast::Expr;
 
 use super::syntax::{ColumnNames, Limit, PlainQuery};
@@ -18,19 +20,29 @@ use crate::context::Context;
 use crate::context::prepared_insert::{Cell, is_integer};
 use crate::context::stored::{ReadStored, StoredRows};
 use crate::output::plain_schema;
+use crate::views::compile::ranking::FirstRows;
+
+/// The only index of a [`Companion::Ranked`].
+const RANKING_ORDER: usize = 1;
 
 /// A query of a range.
 #[derive(Debug)]
 pub(crate) struct RangeTemplate {
     pub(super) relation: Relation,
+    /// The dataflow that stores its rows.
+    pub(super) stored_as: ViewId,
     /// The number of the stored order.
     pub(super) order: usize,
     /// The values of its leading columns.
     pub(super) key: Vec<(ColumnType, Cell)>,
-    /// True if the query has `ORDER BY`.
-    pub(super) is_sorted: bool,
+    pub(super) sorting: Sorting,
     pub(super) limit: Limit,
+    /// The most rows of the range that belong to the relation.
+    pub(super) rows_max: usize,
+    /// The stored columns that the query selects.
     pub(super) returned: Vec<usize>,
+    /// The number of stored columns that the relation uses, if all have plain values.
+    pub(super) plain_width: Option<usize>,
     /// The schema that the planner has given the result.
     pub(super) schema: SchemaRef,
 }
@@ -39,6 +51,17 @@ pub(crate) struct RangeTemplate {
 pub(super) enum Relation {
     Table(Arc<Stream>),
     Dataflow(Arc<View>),
+    /// A view whose rows are in a companion, once that is built.
+    Companion(Arc<View>),
+}
+
+/// How a query gets the order of its `ORDER BY`.
+#[derive(Debug)]
+pub(super) enum Sorting {
+    Unordered,
+    Stored,
+    /// The whole range is read, and sorted by these stored columns.
+    AtRead(Vec<SortKey>),
 }
 
 impl RangeTemplate {
@@ -48,23 +71,56 @@ impl RangeTemplate {
         parameters: &[Parameter],
         schema: &SchemaRef,
     ) -> Option<RangeTemplate> {
-        let is_bounded = query.condition.is_some() || query.limit.is_some();
-        if !is_bounded || !context.rights().sees_all(&query.relation) {
+        if !context.rights().sees_all(&query.relation) {
             return None;
         }
-        let (relation, stored) = Relation::named(context, &query.relation)?;
+        let Storage { relation, stored, first } = Storage::of(context, &query.relation)?;
+
+        // A view may have few rows by its definition, as a top 10 does.
+        let is_view = !matches!(relation, Relation::Table(_));
+        if !is_view && query.condition.is_none() && query.limit.is_none() {
+            return None;
+        }
         let fields = stored.schema.fields();
         let names = ColumnNames(fields.iter().map(|field| field.name().clone()).collect());
+
+        // Find the stored column of each. The planner would cast one that has another type.
+        let stored_schema = plain_schema(stored.rows.plan.graph.output.schema());
+        let stored_type = |column: usize| stored_schema.field(column).data_type();
+        let own_columns = || Vec::from_iter(0..fields.len());
+        let columns = first.as_ref().map_or_else(own_columns, |first| first.columns.clone());
+        if fields.iter().zip(&columns).any(|(field, at)| field.data_type() != stored_type(*at)) {
+            return None;
+        }
+        let width = columns.iter().max()? + 1;
+        let stored_types = stored_schema.fields().iter().map(|field| field.data_type());
+        let is_plain = can_decode(stored_types.enumerate(), width);
 
         // Each column is compared at most once.
         let equalities = names.equalities(query.condition)?;
         let mut values = BTreeMap::from_iter(equalities.iter().copied());
-        if values.len() != equalities.len() {
+        if values.len() != equalities.len() || first.is_some() && !values.is_empty() {
             return None;
         }
 
+        // Choose a stored order that the query can follow, or else one that has its range.
         let sort_keys = query.sort_keys(&names)?;
-        let order = order_for(&stored, &values, &sort_keys)?;
+        if !sort_keys.iter().all(|(column, _)| is_sortable(&fields[*column])) {
+            return None;
+        }
+        let order_for = |sort_keys: &[SortKey]| match first {
+            Some(_) => sort_keys.is_empty().then_some(RANKING_ORDER),
+            None => order_for(&stored, &values, sort_keys),
+        };
+        let (order, sorting) = match order_for(&sort_keys) {
+            Some(order) if sort_keys.is_empty() => (order, Sorting::Unordered),
+            Some(order) => (order, Sorting::Stored),
+            None if is_view && is_plain => {
+                let keys = sort_keys.iter().map(|&(column, options)| (columns[column], options));
+                (order_for(&[])?, Sorting::AtRead(keys.collect()))
+            }
+            None => return None,
+        };
         let mut key = Vec::new();
         for (column, _) in &stored.rows.plan.order(order).order()[..equalities.len()] {
             let column_type = comparable_type(&fields[*column])?;
@@ -77,44 +133,55 @@ impl RangeTemplate {
             key.push((column_type, cell));
         }
 
-        // The planner would cast a column that is stored in another type.
-        let returned = names.selected(query.items)?;
-        let stored_schema = plain_schema(stored.rows.plan.graph.output.schema());
-        let mut pairs = fields.iter().zip(stored_schema.fields());
-        let is_as_stored = pairs.all(|(shown, stored)| shown.data_type() == stored.data_type());
-        let types = returned.iter().map(|column| fields[*column].data_type());
-        if !is_as_stored || !types.eq(schema.fields().iter().map(|field| field.data_type())) {
+        let selected = names.selected(query.items)?;
+        let types = selected.iter().map(|column| fields[*column].data_type());
+        if !types.eq(schema.fields().iter().map(|field| field.data_type())) {
             return None;
         }
-        let limit = Limit::of(query, parameters)?;
-        let is_sorted = !sort_keys.is_empty();
         Some(RangeTemplate {
             relation,
+            stored_as: stored.rows.view.id,
             order,
             key,
-            is_sorted,
-            limit,
-            returned,
+            sorting,
+            limit: Limit::of(query, parameters)?,
+            rows_max: first.map_or(usize::MAX, |first| first.count),
+            returned: selected.iter().map(|column| columns[*column]).collect(),
+            plain_width: is_plain.then_some(width),
             schema: Arc::clone(schema),
         })
     }
 }
 
-impl Relation {
-    fn named(context: &Context, name: &str) -> Option<(Relation, StoredRows)> {
-        let views = context.host.views();
-        if views.get(name).is_some_and(|entry| !entry.current.definition.options.dataflow) {
-            return None;
+/// The place of a relation's rows.
+struct Storage {
+    relation: Relation,
+    stored: StoredRows,
+    /// Is set if the relation has only some of the stored rows.
+    first: Option<FirstRows>,
+}
+
+impl Storage {
+    fn of(context: &Context, name: &str) -> Option<Storage> {
+        let (streams, views) = context.host.catalogs();
+        let view = views.get(name).map(|entry| &entry.current);
+        if let Some(view) = view.filter(|view| !view.definition.options.dataflow) {
+            let own = context.compiler.referenced(view, &streams, &views).ok()?;
+            let companion = context.query_companion(&own, &streams, &views)?;
+            let is_ranked = companion.view.id == view.id.with_companion(Companion::Ranked);
+            let first = if is_ranked { Some(companion.compiled.first_rows()?) } else { None };
+            let stored = StoredRows::of_view(companion)?;
+            return Some(Storage { relation: Relation::Companion(own.view), stored, first });
         }
         let stored = context.stored(name).ok()??;
-        let Some(table) = stored.table() else {
-            return Some((Relation::Dataflow(Arc::clone(&stored.rows.view)), stored));
+        let relation = match stored.table() {
+            // The catalog of streams, by which plans expire, changes a moment before that of views.
+            Some(table) => Relation::Table(
+                context.host.catalog().get(name).filter(|it| *it == table).cloned()?,
+            ),
+            None => Relation::Dataflow(Arc::clone(&stored.rows.view)),
         };
-
-        // The catalog of streams, by which plans expire, changes a moment before that of views.
-        let table =
-            context.host.catalog().get(name).filter(|present| *present == table).cloned()?;
-        Some((Relation::Table(table), stored))
+        Some(Storage { relation, stored, first: None })
     }
 }
 
@@ -125,24 +192,32 @@ fn order_for(
     sort_keys: &[SortKey],
 ) -> Option<usize> {
     let plan = &stored.rows.plan;
-    let is_comparable = |(column, _): &SortKey| {
-        stored.schema.fields().get(*column).is_some_and(|field| comparable_type(field).is_some())
-    };
+    let field = |(column, _): &SortKey| stored.schema.fields().get(*column);
 
     // Without an `ORDER BY` of its own, a query gets the rows in that of the view.
     let inherits_order = sort_keys.is_empty() && !plan.is_table && !plan.order.is_empty();
-    if !sort_keys.iter().all(is_comparable)
-        || inherits_order && !plan.order.iter().all(is_comparable)
+    if inherits_order && !plan.order.iter().all(|key| field(key).is_some_and(|it| is_sortable(it)))
     {
         return None;
     }
+
+    // An index has canonical floats, which the planner also returns if it sorts by them.
+    let is_exact = |key: &SortKey| {
+        sort_keys.contains(key) || field(key).is_some_and(|field| comparable_type(field).is_some())
+    };
     stored.orders().iter().enumerate().position(|(order, columns)| {
         let keys = &plan.order(order).order()[..columns.len()];
         let Some((leading, rest)) = keys.split_at_checked(compared.len()) else { return false };
         leading.iter().all(|(column, _)| compared.contains_key(column))
             && rest.starts_with(sort_keys)
-            && (order == 0 || !inherits_order && keys.iter().all(is_comparable))
+            && (order == 0 || !inherits_order && keys.iter().all(is_exact))
     })
+}
+
+/// Returns true if the stored bytes of a column have the order that `ORDER BY` gives its values.
+fn is_sortable(field: &Field) -> bool {
+    matches!(field.data_type(), DataType::Float32 | DataType::Float64)
+        || comparable_type(field).is_some()
 }
 
 /// Returns the type of a column whose values compare as their stored bytes do.

@@ -1,22 +1,29 @@
 //! Reads the rows of a [`RangeTemplate`] from this node's copy, on the statement's own thread.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use alluvium_dataflow::reading::Reading;
+use alluvium_dataflow::request::Frontiers;
+use alluvium_dataflow::snapshot::Snapshot;
+use alluvium_formats::value::{Value, batch_of, row_format};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_views::dataflow::{KeyRange, conform};
 use arrow::array::RecordBatch;
 use arrow::compute::cast;
+use futures::FutureExt;
 
-use super::range::{RangeTemplate, Relation};
+use super::ValueRows;
+use super::range::{RangeTemplate, Relation, Sorting};
 use crate::context::companions::input_notices;
 use crate::context::plan_cache::CatalogVersion;
 use crate::context::{Context, QueryResult, deletions, staging};
 use crate::host::{Freshness, quarantined_rows_notice};
 use crate::output;
+use crate::views::compile::ReferencedView;
 use crate::views::dataflow::read::table::RowsTable;
 
 /// The most rows and bytes of a result. The read blocks, and its memory counts against no quota.
@@ -32,32 +39,31 @@ impl RangeTemplate {
         version: &CatalogVersion,
     ) -> Result<Option<QueryResult>, SqlError> {
         let Some(table) = self.local_rows(context) else { return Ok(None) };
-        let Some(ranges) = self.ranges(&table, parameters) else { return Ok(None) };
+        let Some(range) = self.range(&table, parameters) else { return Ok(None) };
         let Some(limit) = self.limit.bind(parameters) else { return Ok(None) };
 
         // A deletion may belong to the pinned cut, or to the later one at which the copy stands.
-        let streams = deletions::deletable(table.plan.streams.iter().map(Arc::as_ref));
         let is_current = || async {
-            if !streams.is_empty() {
-                context.host.await_deletions(&streams).await?;
-            }
+            await_deletions(context, &table).await?;
             Ok::<_, SqlError>(version.is_same(&context.catalog_version()))
         };
         let pins = context.pin_sources(&table.plan, &Freshness::Linearizable).await?;
         if !is_current().await? || context.need_elsewhere(&table, &pins)?.is_some() {
             return Ok(None);
         }
-        let maintainer = context.maintainer();
-        let snapshot = maintainer.read(&table.view, &table.plan, &pins).await;
+        // The planner computes the rows of a companion that lags.
+        if matches!(self.relation, Relation::Companion(_))
+            && !context.dataflows()?.is_near(table.view.id, &table.plan, &pins)
+        {
+            return Ok(None);
+        }
+        let snapshot = context.maintainer().read(&table.view, &table.plan, &pins).await;
         if !is_current().await? {
             return Ok(None);
         }
 
-        let reading = Reading::local(&maintainer, &table.plan, snapshot?);
-        let Some(rows) = self.read(&table, &reading, &ranges, limit) else { return Ok(None) };
-        if self.order == 0 && (self.is_sorted || !self.key.is_empty()) {
-            context.record_read_by_key(&table, &reading.progress);
-        }
+        let Some(reading) = self.reading(context, &table, snapshot?) else { return Ok(None) };
+        let Some(rows) = self.batch(&table, &reading, range, limit) else { return Ok(None) };
         let frontiers = table.plan.streams.iter().map(|stream| {
             (stream.definition.name.clone(), reading.progress.frontiers[&stream.id].clone())
         });
@@ -70,6 +76,25 @@ impl RangeTemplate {
         }))
     }
 
+    /// Like [`RangeTemplate::run`], outside a transaction and only if that needs no wait. The
+    /// caller must check afterwards that the catalog is unchanged.
+    pub fn try_values(&self, context: &Context, parameters: &[Parameter]) -> Option<ValueRows> {
+        let table = self.plain_width.and_then(|_| self.local_rows(context))?;
+        let streams = &table.plan.streams;
+        let cuts = streams.iter().map(|stream| Some((stream.id, context.host.local_cut(stream)?)));
+        let floor: Frontiers = cuts.collect::<Option<_>>()?;
+        let snapshot = context.maintainer().try_read(&table.view, &table.plan, &floor)?;
+        await_deletions(context, &table).now_or_never()?.ok()?;
+        let reading = self.reading(context, &table, snapshot)?;
+        let range = self.range(&table, parameters)?;
+        let rows = self.values(&table, &reading, range, self.limit.bind(parameters)?)?;
+
+        let mut notices = notices(context, &table, &reading);
+        let names = BTreeSet::from_iter(streams.iter().map(|it| it.definition.name.as_str()));
+        notices.extend(context.host.source_notices(&Vec::from_iter(names)));
+        Some(ValueRows { rows, notices })
+    }
+
     /// Returns the stored rows, if this node has all that the statement sees.
     fn local_rows(&self, context: &Context) -> Option<RowsTable> {
         let rows = match &self.relation {
@@ -79,48 +104,116 @@ impl RangeTemplate {
                 }
                 context.rows_table(table).ok()?
             }
-            Relation::Dataflow(view) => {
+            Relation::Dataflow(view) | Relation::Companion(view) => {
                 let (streams, views) = context.host.catalogs();
-                let current = &views
-                    .get(&view.definition.name)
-                    .filter(|entry| entry.current == *view)?
-                    .current;
-                let compiled = context.compiler.compiled(current, &streams, &views).ok()?;
-                RowsTable::new(Arc::clone(view), compiled.dataflow.clone()?)
+                let entry = views.get(&view.definition.name).filter(|it| it.current == *view)?;
+                let mut stored =
+                    context.compiler.referenced(&entry.current, &streams, &views).ok()?;
+                if matches!(self.relation, Relation::Companion(_)) {
+                    stored = context.built_companion(&stored, &streams, &views)?;
+                }
+                let ReferencedView { view, compiled } = stored;
+                RowsTable::new(view, compiled.dataflow.clone()?)
             }
         };
-        context.holds_whole(&rows.view).then_some(rows)
+        (rows.view.id == self.stored_as && context.holds_whole(&rows.view)).then_some(rows)
     }
 
     /// Returns the range of the key, unless a value is null or unusual.
-    fn ranges(&self, table: &RowsTable, parameters: &[Parameter]) -> Option<Vec<KeyRange>> {
+    fn range(&self, table: &RowsTable, parameters: &[Parameter]) -> Option<KeyRange> {
         let output = table.plan.order(self.order);
-        let mut key = Vec::with_capacity(self.key.len());
-        for ((column_type, cell), (column, _)) in self.key.iter().zip(output.order()) {
-            let value = cell.bind_key(column_type, parameters)?;
-            key.push(cast(&value, output.schema().field(*column).data_type()).ok()?);
+        let columns = || self.key.iter().zip(output.encoded_columns());
+        let plain = columns().map(|((column_type, cell), (_, data_type, options))| {
+            let value = cell.bind_key_value(column_type, parameters)?;
+            (value.has_type(data_type) && !options.descending).then_some(value)
+        });
+        if let Some(key) = plain.collect::<Option<Vec<_>>>() {
+            return Some(output.starting_with(&row_format::encode_key(&key)?));
         }
-        output.ranges_of(&key).ok()
+        let arrays = columns().map(|((column_type, cell), (_, data_type, _))| {
+            cast(&cell.bind_key(column_type, parameters)?, data_type).ok()
+        });
+        output.ranges_of(&arrays.collect::<Option<Vec<_>>>()?).ok()?.pop()
     }
 
-    /// Returns the result, unless it is large or the order is incomplete.
-    fn read(
+    /// Begins to read a snapshot, unless its order is incomplete.
+    fn reading(&self, context: &Context, table: &RowsTable, snapshot: Snapshot) -> Option<Reading> {
+        let reading = Reading::local(&context.maintainer(), &table.plan, snapshot);
+        let progress = &reading.progress;
+
+        // A query fails on a row that a companion leaves out.
+        let lacks_rows =
+            matches!(self.relation, Relation::Companion(_)) && progress.quarantined != 0;
+        if lacks_rows || !reading.has_order(self.order) || progress.has_logged_rows() {
+            return None;
+        }
+        if self.order == 0 && (matches!(self.sorting, Sorting::Stored) || !self.key.is_empty()) {
+            context.record_read_by_key(table, progress);
+        }
+        Some(reading)
+    }
+
+    /// Returns the most rows and bytes to read. One row in excess shows that a result is too long.
+    fn limits(&self, wanted: usize) -> (usize, usize) {
+        (wanted.min(self.rows_max).min(ROWS_MAX + 1), BYTES_MAX)
+    }
+
+    /// Returns the result, unless it is large or has a value that is not plain.
+    fn values(
         &self,
         table: &RowsTable,
         reading: &Reading,
-        ranges: &[KeyRange],
+        range: KeyRange,
+        limit: usize,
+    ) -> Option<Vec<Vec<Value>>> {
+        let output = table.plan.order(self.order);
+        let wanted = if matches!(self.sorting, Sorting::AtRead(_)) { usize::MAX } else { limit };
+        let limits = self.limits(wanted);
+        let encoded = output.collect_encoded(reading.entries.as_deref()?, &[range], limits);
+        let encoded = encoded.ok().filter(|rows| rows.len() <= ROWS_MAX)?;
+        let decode = |row| row_format::decode(output.encoded_columns(), row, self.plain_width?);
+        let mut rows = encoded.iter().map(Vec::as_slice).map(decode).collect::<Option<Vec<_>>>()?;
+
+        if let Sorting::AtRead(keys) = &self.sorting {
+            rows.sort_by(|one, other| {
+                let mut each =
+                    keys.iter().map(|&(at, options)| one[at].compare(&other[at], options));
+                each.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
+            });
+            rows.truncate(limit);
+        }
+        let returned = |row: &Vec<Value>| self.returned.iter().map(|at| row[*at].clone()).collect();
+        Some(rows.iter().map(returned).collect())
+    }
+
+    /// Returns the result, unless it is large.
+    fn batch(
+        &self,
+        table: &RowsTable,
+        reading: &Reading,
+        range: KeyRange,
         limit: usize,
     ) -> Option<RecordBatch> {
-        if !reading.has_order(self.order) || reading.progress.has_logged_rows() {
-            return None;
+        if matches!(self.sorting, Sorting::AtRead(_)) {
+            let rows = self.values(table, reading, range, limit)?;
+            return batch_of(&self.schema, &Vec::from_iter(rows.iter().map(Vec::as_slice))).ok();
         }
-        let limits = (limit.min(ROWS_MAX + 1), BYTES_MAX);
+        let limits = self.limits(limit);
         let rows =
-            table.plan.order(self.order).collect(reading.entries.as_deref()?, ranges, limits);
+            table.plan.order(self.order).collect(reading.entries.as_deref()?, &[range], limits);
         let rows = rows.ok().filter(|rows| rows.num_rows() <= ROWS_MAX)?;
         let columns = self.returned.iter().map(|column| Arc::clone(rows.column(*column)));
         conform(&self.schema, columns.collect(), rows.num_rows()).ok()
     }
+}
+
+/// Waits until the catalog has the deletions of the transactions that the rows may include.
+async fn await_deletions(context: &Context, table: &RowsTable) -> Result<(), SqlError> {
+    let streams = deletions::deletable(table.plan.streams.iter().map(Arc::as_ref));
+    if !streams.is_empty() {
+        context.host.await_deletions(&streams).await?;
+    }
+    Ok(())
 }
 
 fn notices(context: &Context, table: &RowsTable, reading: &Reading) -> Vec<String> {

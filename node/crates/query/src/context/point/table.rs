@@ -105,11 +105,10 @@ impl KeyTemplate {
     /// Returns the values of the key, unless one is null or unusual.
     pub fn bind(&self, table: &Stream, parameters: &[Parameter]) -> Option<Vec<Value>> {
         let columns = table.definition.schema.columns();
-        let values = self.cells.iter().zip(&table.definition.partition_by).map(|(cell, key)| {
-            let value = cell.bind_value(&columns[*key].column_type, parameters, 0)?;
-            (!matches!((cell, &value), (Cell::Now, _) | (_, Value::Null))).then_some(value)
-        });
-        values.collect()
+        let cells = self.cells.iter().zip(&table.definition.partition_by);
+        cells
+            .map(|(cell, key)| cell.bind_key_value(&columns[*key].column_type, parameters))
+            .collect()
     }
 }
 

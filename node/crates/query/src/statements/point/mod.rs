@@ -8,7 +8,7 @@ mod table;
 
 use std::sync::Arc;
 
-use alluvium_formats::value::Value;
+use alluvium_formats::value::{Value, is_plain};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::tag::CommandTag;
 use arrow::datatypes::Schema;
@@ -16,13 +16,15 @@ use arrow::datatypes::Schema;
 use self::table::Bound;
 use crate::context::plan_cache::{CacheableQuery, CatalogVersion};
 use crate::context::point::table::Action;
-use crate::context::point::{Execution, PointPlan, PreparedPlan};
+use crate::context::point::{Execution, KeptPlan, PointPlan, PreparedPlan, ValueRows};
 use crate::context::{Context, QueryResult, literals};
 use crate::host::Freshness;
 
 /// A statement that may have a point plan, with its values as parameters.
 pub(crate) struct Candidate<'a> {
     query: &'a CacheableQuery,
+    /// The same statement as the client has sent it.
+    received: &'a CacheableQuery,
     prepared: Option<&'a PreparedPlan>,
     /// The version before the statement ran.
     version: CatalogVersion,
@@ -36,6 +38,7 @@ impl<'a> Candidate<'a> {
     ) -> Option<Candidate<'a>> {
         Some(Candidate {
             query: query.parameterized()?,
+            received: query,
             prepared,
             version: context.catalog_version(),
         })
@@ -74,19 +77,29 @@ impl<'a> Candidate<'a> {
         let key = self.query.key_of_types();
         let Some(prepared) = self.prepared else { return context.points.get(key, &self.version) };
         let execution = Execution {
-            sql: self.query.sql(),
-            parameters: self.query.parameters(),
+            sql: self.received.sql(),
+            parameters: self.received.parameters(),
             caller: &context.caller,
             settings: &context.settings,
         };
-        if let Some((version, plan)) = prepared.get(execution)
-            && version.is_same(&self.version)
+        if let Some(kept) = prepared.get(execution)
+            && kept.version.is_same(&self.version)
         {
-            return Some(plan);
+            return Some(Arc::clone(&kept.plan));
         }
-        let plan = context.points.get(key, &self.version)?;
-        prepared.set(key, &self.version, &plan);
-        Some(plan)
+        context.points.get(key, &self.version).inspect(|plan| self.keep(plan))
+    }
+
+    /// Leaves a plan with the session, if that has prepared the statement.
+    fn keep(&self, plan: &Arc<PointPlan>) {
+        let Some(prepared) = self.prepared else { return };
+        let has_literals = self.received.parameters().is_empty();
+        prepared.set(KeptPlan {
+            key: self.received.key_of_types().clone(),
+            version: self.version.clone(),
+            plan: Arc::clone(plan),
+            literals: if has_literals { self.query.parameters().to_vec() } else { Vec::new() },
+        });
     }
 
     /// Caches the point plan of a statement that the planner has just run, or that it has none.
@@ -103,58 +116,55 @@ impl<'a> Candidate<'a> {
         let plan = Arc::new(
             PointPlan::of(context, self.query, &result.schema).unwrap_or(PointPlan::General),
         );
-        if let Some(prepared) = self.prepared {
-            prepared.set(key, &self.version, &plan);
-        }
+        self.keep(&plan);
         context.points.insert(key.clone(), self.version, plan);
     }
 }
 
-/// The result of a `SELECT` by primary key.
-#[derive(Debug)]
-pub struct RowResult {
-    /// The selected values, if the key has a row.
-    pub row: Option<Vec<Value>>,
-    /// Warnings for the client.
-    pub notices: Vec<String>,
-}
-
-/// Returns the plan of a prepared statement, if it is still valid for an execution.
-fn valid_plan(
+/// Returns the plan of a prepared read, if it is still valid for an execution.
+fn valid_read(
     context: &Context,
     prepared: &PreparedPlan,
     execution: Execution<'_>,
-) -> Option<Arc<PointPlan>> {
-    let (version, plan) = prepared.get(execution)?;
-    version.is_same(&context.catalog_version_for(execution.caller)).then_some(plan)
+) -> Option<Arc<KeptPlan>> {
+    let kept = prepared.is_read().then(|| prepared.get(execution))??;
+    kept.version.is_same(&context.catalog_version_for(execution.caller)).then_some(kept)
 }
 
-/// Like [`try_read`], for the plain values of a table's row that have the types of `schema`.
-pub(crate) fn try_read_row(
+/// Like [`try_read`], but also for a range, and only if the result has at most `rows_max` rows of
+/// plain values with the types of `schema`.
+pub(crate) fn try_read_values(
     context: &Context,
     prepared: &PreparedPlan,
     execution: Execution<'_>,
     schema: &Schema,
-) -> Option<RowResult> {
-    if !prepared.reads_table() {
+    rows_max: u64,
+) -> Option<ValueRows> {
+    let kept = valid_read(context, prepared, execution)?;
+    let parameters = kept.parameters(execution);
+    let types = schema.fields().iter().map(|field| field.data_type());
+    if kept.plan.width() != Some(types.len()) || !types.clone().all(is_plain) {
         return None;
     }
-    let plan = valid_plan(context, prepared, execution)?;
-    let PointPlan::Table(template) = plan.as_ref() else { return None };
-    let Action::Select(key, limit) = &template.action else { return None };
-    let columns = template.returned.as_ref().filter(|it| it.len() == schema.fields().len())?;
-    limit.bind(execution.parameters)?;
-    let (row, _) = Bound::new(template, execution.parameters).try_values(context, key)?;
-    let row = row.map(|row| Vec::from_iter(columns.iter().map(|column| row[*column].clone())));
-    if !row.iter().flatten().zip(schema.fields()).all(|(it, field)| it.has_type(field.data_type()))
-    {
+    let result = match kept.plan.as_ref() {
+        PointPlan::Table(template) => {
+            Bound::new(template, parameters).try_select_values(context)?
+        }
+        PointPlan::Groups(cached) => cached.try_values(context, parameters)?,
+        PointPlan::Range(template) => {
+            let result = template.try_values(context, parameters)?;
+            kept.version
+                .is_same(&context.catalog_version_for(execution.caller))
+                .then_some(result)?
+        }
+        PointPlan::Append(_) | PointPlan::General => return None,
+    };
+    let fits = |row: &Vec<Value>| row.iter().zip(types.clone()).all(|(it, to)| it.has_type(to));
+    if rows_max < result.rows.len() as u64 || !result.rows.iter().all(fits) {
         return None;
     }
     context.host.count_point_statement();
-    Some(RowResult {
-        row,
-        notices: context.host.source_notices(&[&template.table.definition.name]),
-    })
+    Some(result)
 }
 
 /// Runs a prepared `SELECT` by the key of a table or a fold outside a transaction, if that needs no
@@ -164,16 +174,17 @@ pub(crate) fn try_read(
     prepared: &PreparedPlan,
     execution: Execution<'_>,
 ) -> Option<QueryResult> {
-    let plan = valid_plan(context, prepared, execution)?;
-    let mut result = match plan.as_ref() {
+    let kept = valid_read(context, prepared, execution)?;
+    let parameters = kept.parameters(execution);
+    let mut result = match kept.plan.as_ref() {
         PointPlan::Table(template) => {
             let Action::Select(key, limit) = &template.action else { return None };
-            limit.bind(execution.parameters)?;
-            let result = Bound::new(template, execution.parameters).try_select(context, key)?;
+            limit.bind(parameters)?;
+            let result = Bound::new(template, parameters).try_select(context, key)?;
             context.host.count_point_statement();
             result
         }
-        PointPlan::Groups(cached) => context.try_run_hit(&cached.bind(execution.parameters)?)?,
+        PointPlan::Groups(cached) => context.try_run_hit(&cached.bind(parameters)?)?,
         PointPlan::Range(_) | PointPlan::Append(_) | PointPlan::General => return None,
     };
     let read = Vec::from_iter(result.as_of.iter().map(|(name, _)| name.as_str()));

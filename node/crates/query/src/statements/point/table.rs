@@ -16,6 +16,7 @@ use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use futures::FutureExt;
 
 use crate::context::insert_columns::Defaulted;
+use crate::context::point::ValueRows;
 use crate::context::point::table::{Action, Conflict, KeyTemplate, RowTemplate, TableTemplate};
 use crate::context::prepared_insert::InsertTemplate;
 use crate::context::{Context, QueryResult, keyed_rows, staging};
@@ -65,8 +66,19 @@ impl<'a> Bound<'a> {
         Box::pin(self.select(context, key)).await
     }
 
+    /// Runs a `SELECT` outside a transaction, if its values are plain and that needs no wait.
+    pub fn try_select_values(&self, context: &Context) -> Option<ValueRows> {
+        let Action::Select(key, limit) = &self.template.action else { return None };
+        limit.bind(self.parameters)?;
+        let columns = self.template.returned.as_ref()?;
+        let (row, _) = self.try_values(context, key)?;
+        let row = row.map(|row| columns.iter().map(|column| row[*column].clone()).collect());
+        let notices = context.host.source_notices(&[&self.table.definition.name]);
+        Some(ValueRows { rows: Vec::from_iter(row), notices })
+    }
+
     /// Reads the own columns of a key's committed row, if they are plain and that needs no wait.
-    pub fn try_values(
+    fn try_values(
         &self,
         context: &Context,
         key: &KeyTemplate,
@@ -237,8 +249,16 @@ impl<'a> Bound<'a> {
         existing: &RecordBatch,
         proposed: &[Value],
     ) -> Option<RecordBatch> {
-        let new = row.evaluate(cells, &self.own_values(existing, 0), proposed)?;
-        self.events(context, &row.defaulted, row.batch(&new)?, Arc::clone(&existing[OFFSET])).ok()
+        let mut new = row.evaluate(cells, &self.own_values(existing, 0), proposed)?;
+        let replaces = &existing[OFFSET];
+        if !row.is_final(self.table, &new) {
+            return self
+                .events(context, &row.defaulted, row.batch(&new)?, Arc::clone(replaces))
+                .ok();
+        }
+        new.resize(event_columns(self.table).replaces, Value::Null);
+        new.push(Value::at(replaces, 0));
+        batch_of(&self.template.events, &[&new]).ok()
     }
 
     /// Applies the table's rules to one row, and returns its own columns unless it breaks one.

@@ -9,8 +9,9 @@ use alluvium_dialect::numbers::without_merged_zeros;
 use alluvium_dialect::original::scalar_subquery::has_subquery;
 use alluvium_sql::error::SqlError;
 use arrow::datatypes::SchemaRef;
-use datafusion::logical_expr::{Expr, LogicalPlan, LogicalPlanBuilder, Sort, SortExpr};
+use datafusion::logical_expr::{Expr, FetchType, LogicalPlan, LogicalPlanBuilder, Sort, SortExpr};
 
+use super::CompiledView;
 use crate::views::analysis;
 use crate::views::dataflow::{column_of, function_of};
 use crate::views::placeholder::stored_scan;
@@ -23,6 +24,13 @@ pub(super) struct Ranking {
     pub rows: LogicalPlan,
     /// The order of that.
     pub index: IndexDefinition,
+}
+
+/// A result that consists of the first rows of a ranking's index.
+pub(crate) struct FirstRows {
+    /// The stored column that each of the result's copies.
+    pub columns: Vec<usize>,
+    pub count: usize,
 }
 
 /// Returns the nodes from the top of a query down to the first that does more than choose, sort or
@@ -77,5 +85,41 @@ impl Ranking {
     /// Returns the query over the rows as they are stored.
     pub fn over(&self, query: LogicalPlan, stored: &SchemaRef) -> Result<LogicalPlan, SqlError> {
         analysis::replace(query, &self.input, &stored_scan(self.input.schema(), stored, &[])?)
+    }
+}
+
+impl CompiledView {
+    /// Describes the result of a companion with a [`Ranking`], if that is a plain top N.
+    pub(crate) fn first_rows(&self) -> Option<FirstRows> {
+        let query = self.plan.logical();
+        let mut columns = Vec::from_iter(0..query.schema().fields().len());
+        let mut count = None;
+        let mut is_sorted = false;
+
+        // Trace the columns down to the stored rows, through one limit and then one sort.
+        for node in top(query) {
+            match node {
+                LogicalPlan::SubqueryAlias(_) => {}
+                LogicalPlan::Projection(projection) => {
+                    for column in &mut columns {
+                        *column = column_of(&projection.expr[*column], projection.input.schema())?;
+                    }
+                }
+                LogicalPlan::Limit(limit) if count.is_none() && limit.skip.is_none() => {
+                    let Ok(FetchType::Literal(fetch)) = limit.get_fetch_type() else { return None };
+                    count = Some(fetch?);
+                }
+                LogicalPlan::Sort(sort)
+                    if count.is_some() && !is_sorted && sort.fetch.is_none() =>
+                {
+                    is_sorted = true;
+                }
+                LogicalPlan::TableScan(scan) if is_sorted && scan.projection.is_none() => {
+                    return Some(FirstRows { columns, count: count? });
+                }
+                _ => return None,
+            }
+        }
+        None
     }
 }

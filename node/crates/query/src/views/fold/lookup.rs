@@ -30,12 +30,15 @@ use datafusion::sql::sqlparser::tokenizer::Token;
 
 use super::key_conditions;
 use super::lookup_filter::{LookupFilterExec, LookupPredicate};
+use super::lookup_group::GroupPlan;
 
 /// The comparisons in which a generic plan uses its parameters.
 #[derive(Debug)]
 pub(crate) struct Lookup {
     definition: Arc<Definition>,
     compared: Vec<Compared>,
+    /// The way to read the result without a batch, if it is one group.
+    pub group: Option<GroupPlan>,
 }
 
 /// A comparison `column = $n`.
@@ -73,8 +76,11 @@ impl Lookup {
         if used.len() != compared.len() || used.len() != parameters.len() {
             return None;
         }
+        let names = Vec::from_iter(compared.iter().map(|part| part.column.name()));
+        let group = GroupPlan::of(planned.definition, planned.physical.as_ref(), &names);
+        let lookup = Lookup { definition: Arc::clone(planned.definition), compared, group };
+
         // Verify that binding the original values reproduces the original predicate and selection.
-        let lookup = Lookup { definition: Arc::clone(planned.definition), compared };
         let values = lookup.values(parameters)?;
         let is_same = lookup.predicate(&values).eq(filter.predicate())
             && lookup.selection(&values, planned.selection)? == *planned.selection;
@@ -94,7 +100,7 @@ impl Lookup {
     }
 
     /// Returns the value that each column is compared with.
-    fn values(&self, parameters: &[Parameter]) -> Option<Vec<ScalarValue>> {
+    pub(crate) fn values(&self, parameters: &[Parameter]) -> Option<Vec<ScalarValue>> {
         let value = |part: &Compared| value_of(parameters.get(part.parameter)?, &part.data_type);
         self.compared.iter().map(value).collect()
     }

@@ -11,6 +11,7 @@ pub(crate) mod groups;
 mod key_conditions;
 pub(crate) mod lookup;
 pub(crate) mod lookup_filter;
+pub(crate) mod lookup_group;
 pub(crate) mod maintained_part;
 pub(crate) mod row_wise;
 pub(crate) mod scan;

@@ -259,7 +259,7 @@ impl Session {
             }
             StatementKind::Engine(_) => {
                 let formats = portal.formats.clone();
-                let open = self.started_for(&mut portal, true).await?;
+                let open = self.started_for(&mut portal, Some(max_rows)).await?;
                 let columns = columns(open.schema(), &formats)?;
                 // The row limit does not apply to a result that has only a command tag.
                 let max_rows = if columns.is_some() { max_rows } else { u64::MAX };
@@ -279,14 +279,14 @@ impl Session {
         &mut self,
         portal: &'a mut Portal,
     ) -> Result<&'a mut OpenResult, SessionError> {
-        self.started_for(portal, false).await
+        self.started_for(portal, None).await
     }
 
-    /// Like [`Session::started`]. `sends_at_once` is true if the caller next writes at least a row.
+    /// Like [`Session::started`]. `sent_max` is the most rows that the caller next writes.
     async fn started_for<'a>(
         &mut self,
         portal: &'a mut Portal,
-        sends_at_once: bool,
+        sent_max: Option<u64>,
     ) -> Result<&'a mut OpenResult, SessionError> {
         let open = match portal.open.take() {
             Some(open) => open,
@@ -294,7 +294,7 @@ impl Session {
                 let mut request = self.request(&portal.prepared.sql);
                 request.parameters = std::mem::take(&mut portal.parameters);
                 request.told = portal.schema();
-                request.takes_values = sends_at_once;
+                request.value_rows_max = sent_max;
                 request.prepared = Some(Arc::clone(&portal.prepared.plan));
                 self.open(request).await?
             }

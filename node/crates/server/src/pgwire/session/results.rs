@@ -158,8 +158,10 @@ impl Session {
         max: u64,
     ) -> Result<u64, SessionError> {
         let first = open.row_count;
-        if let Some((columns, row)) = columns.zip(open.running.row.take()) {
-            columns.row_of_values(&row, &self.settings.current.style, &mut self.wire.out);
+        for row in std::mem::take(&mut open.running.values) {
+            if let Some(columns) = columns {
+                columns.row_of_values(&row, &self.settings.current.style, &mut self.wire.out);
+            }
             open.row_count += 1;
         }
         while let Some(batch) = self.next_rows(open, max - (open.row_count - first)).await? {

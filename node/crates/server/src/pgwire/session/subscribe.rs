@@ -87,7 +87,7 @@ async fn of_stream(
     });
     Ok(RunningStatement {
         schema,
-        row: None,
+        values: Vec::new(),
         as_of: Vec::new(),
         tag: CommandTag::Subscribe,
         notices,
@@ -138,7 +138,7 @@ async fn of_view(
     });
     Ok(RunningStatement {
         schema,
-        row: None,
+        values: Vec::new(),
         as_of: Vec::new(),
         tag: CommandTag::Subscribe,
         notices: Vec::new(),
