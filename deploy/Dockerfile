@@ -6,7 +6,7 @@
 # AVX2 (Haswell or newer).
 
 # The build image. It must use the same Debian release as BASE, so that the shared libraries match.
-ARG RUST=docker.io/library/rust:1.95-bookworm
+ARG RUST=docker.io/library/rust:1.100-bookworm
 # The runtime image: glibc, libgcc, libstdc++ and OpenSSL, without a shell.
 ARG BASE=gcr.io/distroless/cc-debian12:nonroot
 
@@ -16,7 +16,7 @@ RUN apt-get update \
         g++ libclang-dev libssl-dev make pkg-config zlib1g-dev \
     && rm -rf /var/lib/apt/lists/*
 # Embeds the dependency list in the binary, for `cargo audit bin alluvium`.
-RUN cargo install --locked cargo-auditable@0.7.7
+RUN cargo install --locked cargo-auditable@0.7.8
 WORKDIR /source
 COPY . .
 # The default profile is optimised and is the only one (see Cargo.toml). The build also relies on

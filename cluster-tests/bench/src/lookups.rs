@@ -9,7 +9,7 @@ use anyhow::Result;
 use cluster_e2e::client::Client;
 use cluster_e2e::measure::{self, Latencies};
 use cluster_e2e::node::{Node, NodeOptions};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 

@@ -301,15 +301,11 @@ pub fn binary() -> Result<PathBuf> {
         return Ok(std::path::absolute(path)?);
     }
     let this = std::env::current_exe()?;
-    let mut dir = this.parent().context("the executable has no parent directory")?;
-    if dir.ends_with("deps") {
-        dir = dir.parent().context("deps has no parent directory")?;
-    }
-    let path = dir.join("alluvium");
-    if !path.exists() {
-        bail!("{} is missing: build it with `cargo build -p alluvium`", path.display());
-    }
-    Ok(path)
+    // A benchmark lies beside the binary, and a test in `build/PACKAGE/HASH/out` below it.
+    let mut paths = this.ancestors().skip(1).take(5).map(|dir| dir.join("alluvium"));
+    paths.find(|path| path.is_file()).with_context(|| {
+        format!("no `alluvium` near {}: build it with `cargo build -p alluvium`", this.display())
+    })
 }
 
 async fn kill_and_wait(mut process: NodeProcess) -> Result<()> {

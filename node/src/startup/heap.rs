@@ -14,11 +14,8 @@ use std::time::Duration;
 
 use alluvium_base::clock::{self, Stopwatch};
 use alluvium_base::process::resident_bytes;
-use libmimalloc_sys::{mi_collect, mi_option_set, mi_option_t};
+use libmimalloc_sys::{mi_collect, mi_option_purge_delay, mi_option_set};
 use nix::libc::{M_MMAP_THRESHOLD, M_TOP_PAD, M_TRIM_THRESHOLD, malloc_trim, mallopt};
-
-/// `mi_option_purge_delay`, for which the bindings have no name.
-const PURGE_DELAY: mi_option_t = 15;
 
 /// The time for which a node that is never idle retains unused memory, in milliseconds.
 const PURGE_DELAY_MILLIS: c_long = 300_000;
@@ -50,7 +47,7 @@ pub(crate) fn retain_freed_memory() {
         tracing::debug!(%error, "cannot disable transparent huge pages");
     }
     // SAFETY: the arguments are plain integers, and no other thread is reading the option.
-    unsafe { mi_option_set(PURGE_DELAY, PURGE_DELAY_MILLIS) };
+    unsafe { mi_option_set(mi_option_purge_delay, PURGE_DELAY_MILLIS) };
 }
 
 /// Configures the allocators. Must be called before any thread is spawned.
@@ -106,17 +103,4 @@ async fn release() {
     };
     // This fails only during runtime shutdown.
     let _ = tokio::task::spawn_blocking(collect).await;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Detects a renumbering of mimalloc's options. No adjacent option has the same default.
-    #[test]
-    #[allow(unsafe_code, reason = "the allocator's options have no safe wrapper")]
-    fn purge_delay_option_has_the_expected_number() {
-        // SAFETY: the argument is a plain integer, and no test sets an option.
-        assert_eq!(unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY) }, 1_000);
-    }
 }

@@ -47,6 +47,7 @@ pub(super) struct Joiner<'a> {
 type Probe = Result<PeerInfo, PeerError>;
 
 /// The outcome of probing all seeds.
+#[derive(Debug)]
 enum Decision {
     /// The seed at this address is a member of a cluster.
     Cluster(String),
@@ -352,6 +353,8 @@ fn of(identity: &Identity) -> NodeIdentity {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     /// A placeholder for the hash of the probing node's own seed list.
@@ -377,18 +380,15 @@ mod tests {
     #[test]
     fn the_first_of_all_seeds_begins() {
         let (own, other) = (Some((1, SAME)), Some((2, SAME)));
-        assert!(matches!(found(None, &[own, other]), Decision::Begin));
-        assert!(matches!(found(None, &[other, own]), Decision::Wait(_)));
+        assert_matches!(found(None, &[own, other]), Decision::Begin);
+        assert_matches!(found(None, &[other, own]), Decision::Wait(_));
         // The second probe, during which the node advertises a hash of 0.
-        assert!(matches!(found(None, &[Some((1, 0)), other]), Decision::Begin));
+        assert_matches!(found(None, &[Some((1, 0)), other]), Decision::Begin);
         for probes in [[own, None], [None, own], [own, Some((2, 5))]] {
-            assert!(matches!(found(None, &probes), Decision::Stuck(_)), "{probes:?}");
+            assert_matches!(found(None, &probes), Decision::Stuck(_), "{probes:?}");
         }
-        assert!(matches!(found(Some("nodes"), &[own, other]), Decision::Stuck(_)));
-        assert!(
-            matches!(found(None, &[other, None]), Decision::Wait(_)),
-            "this node is not a seed"
-        );
+        assert_matches!(found(Some("nodes"), &[own, other]), Decision::Stuck(_));
+        assert_matches!(found(None, &[other, None]), Decision::Wait(_), "this node is not a seed");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The bit rot fault: one flipped bit on one node, which the cluster must repair by itself.
 
 use anyhow::{Context, Result};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::{Run, WAIT_MAX};
 use crate::cluster::status::poll;

@@ -8,7 +8,7 @@ use cluster_e2e::client::Client;
 use cluster_e2e::load::{LoadState, Mode, Producer, RunOutcome, Until};
 use cluster_e2e::node::{Node, NodeOptions};
 use cluster_e2e::rows;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tokio::task::JoinSet;
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use cluster_e2e::client::{Client, json_request};
 use cluster_e2e::node::{self, Node, NodeOptions};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};

@@ -12,7 +12,7 @@ use arrow::array::{Array, AsArray};
 use arrow::datatypes::Int64Type;
 use cluster_e2e::client::{Client, json_request};
 use cluster_e2e::node::{Node, NodeOptions};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use tonic::{Code, Status};
 

@@ -1,6 +1,6 @@
 //! The seeded random number generator, the only source of randomness in a run.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng as _;
 

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use alluvium_core::time::Clock;
 use alluvium_core::time::Time;
 use nix::time::ClockId;
-use rand::Rng;
+use rand::RngExt;
 
 /// Returns the wall-clock time.
 pub fn now() -> Time {

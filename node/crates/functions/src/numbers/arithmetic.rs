@@ -91,8 +91,8 @@ pub fn as_written(expr: Expr) -> Expr {
         }
         _ => {
             let (first, steps) = arguments(expr)?.split_first()?;
-            steps.chunks_exact(2).try_fold(first.clone(), |left, step| {
-                Some(binary_expr(left, operator(step[0].as_literal()?)?, step[1].clone()))
+            steps.as_chunks().0.iter().try_fold(first.clone(), |left, [symbol, right]| {
+                Some(binary_expr(left, operator(symbol.as_literal()?)?, right.clone()))
             })
         }
     };
@@ -171,17 +171,18 @@ impl ScalarUDFImpl for Arithmetic {
 
     /// The default bounds have no type, which keeps `abs` of the result from being a sort key.
     fn evaluate_bounds(&self, inputs: &[&Interval]) -> Result<Interval> {
-        let result = inputs[1..].chunks_exact(2).try_fold(inputs[0].data_type(), |left, pair| {
-            Some(step(&left, Some(pair[0].lower()), &pair[1].data_type()).ok()?.1)
+        let (steps, _) = inputs[1..].as_chunks();
+        let result = steps.iter().try_fold(inputs[0].data_type(), |left, [symbol, right]| {
+            Some(step(&left, Some(symbol.lower()), &right.data_type()).ok()?.1)
         });
         Interval::make_unbounded(&result.unwrap_or(DataType::Float64))
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
         let mut left = Operand::new(&args.args[0])?;
-        for pair in args.args[1..].chunks_exact(2) {
-            let symbol = if let ColumnarValue::Scalar(it) = &pair[0] { Some(it) } else { None };
-            let right = Operand::new(&pair[1])?;
+        for [symbol, right] in args.args[1..].as_chunks().0 {
+            let symbol = if let ColumnarValue::Scalar(it) = symbol { Some(it) } else { None };
+            let right = Operand::new(right)?;
             let (op, result) = step(left.data_type(), symbol, right.data_type())?;
             left = kernels::compute(left, op, right, &result)?;
         }

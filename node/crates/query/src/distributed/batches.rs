@@ -49,12 +49,12 @@ pub fn pieces(batch: RecordBatch) -> Result<Vec<Bytes>, SqlError> {
     }
     let plain = output::plain_batch(&output::plain_schema(&batch.schema()), batch)?;
     let pieces = wire::encode_batch_in_pieces(&plain, PIECE_BYTES_MAX).into_iter();
-    Ok(pieces.map(|piece| lz4_flex::compress_prepend_size(&piece).into()).collect())
+    Ok(pieces.map(|piece| lz4_flex::block::compress_prepend_size(&piece).into()).collect())
 }
 
 /// Decodes one of the messages that [`pieces`] returns.
 pub fn batch(schema: &SchemaRef, message: &[u8]) -> Result<RecordBatch, SqlError> {
-    let bytes = lz4_flex::decompress_size_prepended(message).map_err(undecodable)?;
+    let bytes = lz4_flex::block::decompress_size_prepended(message).map_err(undecodable)?;
     let (_, batches) = wire::decode_batches(bytes.into()).map_err(undecodable)?;
     let [sent] = <[RecordBatch; 1]>::try_from(batches)
         .map_err(|all| undecodable(format!("{} batches instead of one", all.len())))?;

@@ -143,7 +143,7 @@ pub(super) async fn add_offsets(
     }
     let commits = Vec::from_iter(checked.iter().flatten().cloned());
     let stored = async {
-        let member = (&*request.member_id, request.generation_id);
+        let member = (&*request.member_id, request.generation_id_or_member_epoch);
         let step = |group: &mut Group, now| {
             group.check_instance(
                 member.0,

@@ -10,8 +10,7 @@ use alluvium_base::crypto::{
 };
 use alluvium_core::meta::access::caller::Secret;
 use alluvium_core::meta::access::{KEY_BYTES, Sha512Keys, Verifiers};
-use argon2::Argon2;
-use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
+use argon2::{Argon2, PasswordHasher, PasswordVerifier};
 
 /// The PBKDF2 iteration count. A SCRAM client computes as many iterations for each connection.
 pub(super) const ITERATIONS: u32 = 15_000;
@@ -20,8 +19,9 @@ pub(super) const ITERATIONS: u32 = 15_000;
 #[must_use]
 pub fn make(password: &Secret) -> Option<Verifiers> {
     let salt = clock::random_wide().to_be_bytes();
-    let argon2_salt = SaltString::encode_b64(&clock::random_wide().to_be_bytes()).ok()?;
-    let hash = Argon2::default().hash_password(password.expose().as_bytes(), &argon2_salt).ok()?;
+    let argon2_salt = clock::random_wide().to_be_bytes();
+    let bytes = password.expose().as_bytes();
+    let hash = Argon2::default().hash_password_with_salt(bytes, &argon2_salt).ok()?;
     let (stored_key, server_key) = scram_keys(&prepared(password), &salt, ITERATIONS);
     Some(Verifiers {
         iterations: ITERATIONS,
@@ -39,8 +39,7 @@ pub fn verify(password: &Secret, hash: Option<&str>) -> bool {
     static DUMMY_HASH: LazyLock<Option<String>> =
         LazyLock::new(|| make(&Secret::new("nobody")).map(|verifiers| verifiers.argon2));
     let Some(text) = hash.or(DUMMY_HASH.as_deref()) else { return false };
-    let Ok(parsed) = PasswordHash::new(text) else { return false };
-    let fits = Argon2::default().verify_password(password.expose().as_bytes(), &parsed).is_ok();
+    let fits = Argon2::default().verify_password(password.expose().as_bytes(), text).is_ok();
     fits && hash.is_some()
 }
 
@@ -130,6 +129,17 @@ mod tests {
         assert!(!verify(&Secret::new("correct horses"), Some(&verifiers.argon2)));
         assert!(!verify(&Secret::new("nobody"), None));
         assert!(!verify(&Secret::new("x"), Some("no hash")));
+    }
+
+    /// Released nodes store hashes of this form, and verify those that this one stores.
+    #[test]
+    fn hashes_have_the_released_form() {
+        let released = "$argon2id$v=19$m=19456,t=2,p=1$BwcHBwcHBwcHBwcHBwcHBw\
+                        $cTLmpgKLeruU6za+t2cUZ3fNfHVCYhGoJ8inpcUNcwc";
+        assert!(verify(&Secret::new("correct horse"), Some(released)));
+        let made = make(&Secret::new("correct horse")).unwrap().argon2;
+        assert!(made.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{made}");
+        assert_eq!(made.len(), released.len());
     }
 
     #[test]

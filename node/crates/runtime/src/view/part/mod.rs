@@ -24,7 +24,7 @@ use alluvium_views::fold::{
     Changes, Checkpoint, Definition, FoldError, KeyRange, Keys, Limits, Merge, Progress,
     Quarantined, StoredGroups, StoredProgress, ViewState, group_hash,
 };
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use tokio::sync::watch;
 
 use super::memory::{Headroom, Share};
@@ -287,12 +287,12 @@ impl ViewPart {
     /// # Errors
     /// Fails if the view must be parked. Events before the failing one are folded.
     pub fn fold(&self, events: &EventBatch) -> Result<Headroom, FoldError> {
-        let (result, progress) = {
-            let mut state = self.state.write();
-            state.limit(limits(&self.memory));
-            let result = self.fold_runs(&mut state, events);
-            (result, state.progress())
-        };
+        let mut state = self.state.write();
+        state.limit(limits(&self.memory));
+        let result = self.fold_runs(&mut state, events);
+        let progress = state.progress();
+        // A view that is behind locks again at once, which could starve the waiting readers.
+        RwLockWriteGuard::unlock_fair(state);
         self.status.send_modify(|status| status.next = progress.next);
         result.map(|_| self.memory.room(progress.resident_bytes))
     }

@@ -1,5 +1,6 @@
 //! Tests of view subscriptions.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use alluvium_service::view::{
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use tokio::sync::mpsc;
 use tonic::Code;
 
@@ -96,7 +97,7 @@ async fn a_subscriber_receives_the_snapshot_and_changes() {
     assert_eq!(all.known, [(of("a", 1), 5)].into());
     assert_eq!(some.known, Totals::new());
     // Receiving the schema proves that this subscription began before the next change.
-    assert!(matches!(later.parts.recv().await, Some(Ok(SubscriptionMessage::Schema(_)))));
+    assert_matches!(later.parts.recv().await, Some(Ok(SubscriptionMessage::Schema(_))));
     reader.fold(1, &[(Some("a"), Some(1), 3)]);
     for subscriber in [&mut all, &mut some, &mut later] {
         subscriber.reach([2, 1]).await;

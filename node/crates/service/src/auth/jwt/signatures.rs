@@ -1,6 +1,6 @@
 //! Verifies token signatures with `ring`, the library that TLS also uses.
 
-use jsonwebtoken::crypto::{CryptoProvider, JwkUtils, JwtVerifier};
+use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind, new_error};
 use jsonwebtoken::signature::{self, Verifier};
 use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind};
@@ -15,7 +15,7 @@ static RING: CryptoProvider = CryptoProvider {
     // A node never signs JWTs.
     signer_factory: |_, _| Err(new_error(ErrorKind::InvalidAlgorithm)),
     verifier_factory: verifier,
-    jwk_utils: JwkUtils::new_unimplemented(),
+    key_utils: KeyUtils::new_unimplemented(),
 };
 
 /// Installs the provider as the default of this process.

@@ -73,7 +73,8 @@ fn each_text_is_sent_once() {
     let texts: ArrayRef = Arc::new(texts);
     let batch = RecordBatch::try_from_iter([("text", texts), ("list", lists)]).unwrap();
     let pieces = batches::pieces(batch.clone()).unwrap();
-    let sizes = pieces.iter().map(|it| lz4_flex::decompress_size_prepended(it).unwrap().len());
+    let sizes =
+        pieces.iter().map(|it| lz4_flex::block::decompress_size_prepended(it).unwrap().len());
     let sent: usize = sizes.sum();
     assert!(1 < pieces.len() && sent < 2 * text_bytes + (1 << 20), "{sent} bytes");
     let schema = batch.schema();
