@@ -211,7 +211,7 @@ async fn once(attack: Attack, number: usize, addresses: &Addresses) -> std::io::
         Attack::SlowHeaders => {
             let mut stream = TcpStream::connect(http).await?;
             let mut pace = tokio::time::interval(SLOW_BYTE_INTERVAL);
-            for byte in b"GET /livez HTTP/1.1\r\nX-Long: ".iter().chain([b'x'].iter().cycle()) {
+            for byte in b"GET /livez HTTP/1.1\r\nX-Long: ".iter().chain(b"x".iter().cycle()) {
                 pace.tick().await;
                 stream.write_all(&[*byte]).await?;
             }

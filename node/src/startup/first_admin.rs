@@ -124,6 +124,8 @@ async fn change(meta: &MetaHandle, command: &MetaCommand) -> Result<MetaOutcome,
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use alluvium_core::ids::{Index, NodeId};
     use alluvium_core::meta::Meta;
     use alluvium_core::replica::Machine;
@@ -144,7 +146,7 @@ mod tests {
         let (name, quotas) = (ADMIN.to_owned(), QuotaChanges::new());
         let alter = AccessCommand::AlterRole { name, login: Some(true), verifiers: None, quotas };
         let outcome = meta.apply(Index(1), &MetaCommand::Access(alter).encode());
-        assert!(matches!(outcome, Ok(MetaOutcome::AccessChanged)), "{outcome:?}");
+        assert_matches!(outcome, Ok(MetaOutcome::AccessChanged));
         cluster.publish(ClusterSnapshot {
             access: meta.access().clone(),
             ..ClusterSnapshot::default()

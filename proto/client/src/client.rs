@@ -143,6 +143,8 @@ fn is_unreachable(error: &tonic::transport::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -157,7 +159,7 @@ mod tests {
         }
         for addr in ["", "localhost", "localhost:x", "http://localhost:1", "::1:7400", "a@b:1"] {
             let error = Client::connect(addr).await.unwrap_err();
-            assert!(matches!(error, ClientError::BadAddress { .. }), "{addr}: {error}");
+            assert_matches!(error, ClientError::BadAddress { .. }, "{addr}: {error}");
         }
     }
 
@@ -169,7 +171,7 @@ mod tests {
         let ann = Authorization::basic("ann", "a long sentence");
         for far in ["192.0.2.1:7400", "node.example:7400", "localhost.example:1"] {
             let refused = Client::connect_with(far, None, ann.clone()).await.unwrap_err();
-            assert!(matches!(refused, ClientError::NotTrusted { .. }), "{far}: {refused}");
+            assert_matches!(refused, ClientError::NotTrusted { .. }, "{far}: {refused}");
         }
     }
 

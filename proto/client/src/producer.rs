@@ -296,6 +296,7 @@ impl BufferedRows {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::Arc;
 
     use arrow_array::{ArrayRef, StringArray};
@@ -310,6 +311,6 @@ mod tests {
         let events = RecordBatch::try_from_iter([("text", column)]).unwrap();
         let pieces = (0..count).step_by(10).map(|first| events.slice(first, 10)).collect();
         let repeated = BufferedRows::Arrow(pieces, Bytes::new()).encoded().unwrap();
-        assert!(matches!(repeated, Rows::ArrowIpc(bytes) if bytes.len() <= BATCH_BYTES_MAX));
+        assert_matches!(repeated, Rows::ArrowIpc(bytes) if bytes.len() <= BATCH_BYTES_MAX);
     }
 }

@@ -2,6 +2,7 @@
 
 mod producers;
 
+use std::assert_matches;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
@@ -331,9 +332,9 @@ async fn the_retried_error_is_visible_until_the_ack() {
 async fn a_result_without_a_summary_is_an_error() {
     let client = FakeNode::default().serve().await;
     let mut half = client.query("half", &Freshness::Latest).await.unwrap();
-    assert!(matches!(half.next().await, Ok(Some(Part::Schema(_)))));
+    assert_matches!(half.next().await, Ok(Some(Part::Schema(_))));
     let error = half.next().await.unwrap_err();
-    assert!(matches!(error, ClientError::Broken { .. }), "{error}");
+    assert_matches!(error, ClientError::Broken { .. }, "{error}");
 
     let full = client.query("full", &Freshness::Latest).await.unwrap();
     let (batches, summary) = full.collect().await.unwrap();
@@ -411,5 +412,5 @@ async fn changes_carry_the_frontier_to_resume_from() {
     assert_eq!(at.to_string(), "v=1:9@17");
     // A subscription never ends normally.
     let error = changes.next().await.unwrap_err();
-    assert!(matches!(error, ClientError::Broken { .. }), "{error}");
+    assert_matches!(error, ClientError::Broken { .. }, "{error}");
 }

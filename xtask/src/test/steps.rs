@@ -202,7 +202,8 @@ impl<'a> Runner<'a> {
     fn clippy(&self) -> Result<()> {
         let mut clippy = cargo::command(self.root);
         clippy.args(["clippy", "--locked", "--all-targets"]).args(self.selection());
-        process::run(clippy.args(["--", "-D", "warnings"]))
+        // Unlike `-D warnings`, this reuses the results of a plain `cargo clippy`.
+        process::run(clippy.env("CARGO_BUILD_WARNINGS", "deny"))
     }
 
     /// Runs the test binaries of the package in `dir`. The output of passing tests is shown too,

@@ -1,5 +1,6 @@
 //! The default connection limits, tested with clients that ignore the protocol's rules.
 
+use std::assert_matches;
 use std::time::{Duration, Instant};
 
 use alluvium_proto::peer::v1::ChangeRequest;
@@ -44,7 +45,7 @@ async fn idle_connections_are_closed_at_each_timeout() {
     let (handshake, first_words, (pinged, given_up)) =
         timeout(Duration::from_secs(60), all).await.unwrap();
     let times = [handshake, first_words, pinged, given_up].map(|time| time.as_secs());
-    assert!(matches!(times, [5..10, 10..20, 20..30, (30..)]), "{times:?}");
+    assert_matches!(times, [5..10, 10..20, 20..30, (30..)]);
 }
 
 #[tokio::test]
@@ -90,7 +91,7 @@ async fn a_flood_of_stream_errors_closes_the_connection() {
         }
     }
     // The node may reset the last stream before it closes the connection.
-    assert!(matches!(ended, 1_024 | 1_025), "{ended}");
+    assert_matches!(ended, 1_024 | 1_025, "{ended}");
 }
 
 #[tokio::test]

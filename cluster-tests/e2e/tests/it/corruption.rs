@@ -1,6 +1,7 @@
 //! Corrupt files are detected by checksum and named. On a single node, reads that touch the
 //! damage fail; appends and other reads go on.
 
+use std::assert_matches;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -68,7 +69,7 @@ async fn check_damage_is_named(node: &mut Node, file: &Path) {
     let client = node.client().await.unwrap();
     let sql = "SELECT count(DISTINCT note), sum(n) FROM hurt WHERE note <> ''";
     let status = client.query(sql).await.expect_err("a result from a damaged file");
-    assert!(matches!(status.code(), Code::Unavailable | Code::DataLoss), "{status:?}");
+    assert_matches!(status.code(), Code::Unavailable | Code::DataLoss, "{status:?}");
     let name = file.file_name().unwrap().to_string_lossy().into_owned();
     let named = status.message().contains(&name) || status.message().contains("damaged");
     assert!(named, "{name} is not named: {status:?}");

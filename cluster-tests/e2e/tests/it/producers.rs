@@ -1,5 +1,7 @@
 //! Idempotent producers from a client's perspective: sequences, epochs and retries.
 
+use std::assert_matches;
+
 use alluvium_proto::v1;
 use cluster_e2e::client::{Client, json_request};
 use cluster_e2e::fake_clock::FakeClock;
@@ -86,7 +88,7 @@ async fn a_sequence_gap_is_rejected_with_the_expected_sequence() {
     let producer = TestProducer::open(&client).await;
     producer.append(0, 0).await.unwrap();
     let gap = producer.append(2, 6).await.unwrap_err();
-    assert!(matches!(gap.code(), Code::OutOfRange | Code::FailedPrecondition), "{gap:?}");
+    assert_matches!(gap.code(), Code::OutOfRange | Code::FailedPrecondition, "{gap:?}");
     assert!(gap.message().contains("expects 1"), "{gap:?}");
     assert_eq!(values(&client).await, [0, 1, 2]);
     producer.append(1, 3).await.unwrap();
@@ -109,7 +111,7 @@ async fn a_new_epoch_fences_the_old_one() {
     assert_eq!((heir.opened.next_sequence, heir.opened.position), (1, 3));
     heir.append(1, 3).await.unwrap();
     let fenced = zombie.append(2, 6).await.unwrap_err();
-    assert!(matches!(fenced.code(), Code::FailedPrecondition | Code::Aborted), "{fenced:?}");
+    assert_matches!(fenced.code(), Code::FailedPrecondition | Code::Aborted, "{fenced:?}");
     assert!(fenced.message().contains("epoch"), "{fenced:?}");
     heir.append(2, 6).await.unwrap();
     assert_eq!(values(&client).await, (0..9).collect::<Vec<_>>());

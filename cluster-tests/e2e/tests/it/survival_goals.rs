@@ -1,5 +1,6 @@
 //! Zone survival goals on nodes in two zones, and stale reads on a node without a quorum.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use alluvium_proto::v1::query_request::Freshness;
@@ -57,7 +58,7 @@ async fn losing_a_zone_blocks_only_streams_that_need_two() {
     // node.
     status::poll(WAIT_MAX, async || {
         let refused = insert(&client, "kept", 2).await.expect_err("one zone has it");
-        assert!(matches!(refused.code(), Code::Unavailable | Code::Unknown), "{refused}");
+        assert_matches!(refused.code(), Code::Unavailable | Code::Unknown, "{refused}");
         Ok(refused.message().contains("not reached: n3 (region=e,zone=b)").then_some(()))
     })
     .await

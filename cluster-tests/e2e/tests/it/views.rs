@@ -1,5 +1,6 @@
 //! Views equal their defining queries through backfills, crashes, late events and disk corruption.
 
+use std::assert_matches;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -162,10 +163,8 @@ async fn an_audit_names_a_flipped_byte_and_the_view_heals() {
     let client = node.client().await.unwrap();
     let found = view.audit(&client).await.unwrap();
     let name = table.file_name().unwrap().to_str().unwrap();
-    assert!(
-        matches!(found.as_slice(), [one] if one.contains(name)),
-        "not the one partition with {name}: {found:?}"
-    );
+    assert_matches!(found.as_slice(), [one] if one.contains(name),
+        "not the one partition with {name}: {found:?}");
     // The node restarts in place to replace the file, and then listens on other ports.
     let repaired = status::poll(FOLD_WAIT_MAX, async || {
         if std::fs::read(&table).is_ok_and(|bytes| bytes == damaged) {

@@ -103,6 +103,8 @@ fn echo(how: &str) {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn of(user: Option<&str>, password_file: Option<PathBuf>) -> CredentialArgs {
@@ -120,11 +122,11 @@ mod tests {
             assert!(ann.authorization(here, false).is_ok(), "{here}");
         }
         for far in ["192.0.2.1:7400", "node.example:7400", "localhost.example:1"] {
-            assert!(matches!(ann.authorization(far, false), Err(CliError::Usage(_))), "{far}");
+            assert_matches!(ann.authorization(far, false), Err(CliError::Usage(_)), "{far}");
             assert!(ann.authorization(far, true).is_ok(), "{far}");
         }
         let missing = of(Some("ann"), Some(dir.path().join("none")));
-        assert!(matches!(missing.authorization("localhost:1", false), Err(CliError::Failed(_))));
+        assert_matches!(missing.authorization("localhost:1", false), Err(CliError::Failed(_)));
         assert!(of(None, None).authorization("192.0.2.1:1", false).is_ok());
     }
 }

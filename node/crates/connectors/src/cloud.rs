@@ -141,6 +141,8 @@ impl Credentials {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     const FILE: &str = "# mine\n[default]\naws_access_key_id = AKIA1\naws_secret_access_key=a/b=\n\n\
@@ -180,7 +182,7 @@ mod tests {
         for (scheme, rest) in [("gs", "backups"), ("s3", ""), ("s3", "/a"), ("s3", "backups/a//b")]
         {
             let error = find(scheme, rest).await.err();
-            assert!(matches!(error, Some(ConnectorError::Invalid(_))), "{scheme}://{rest}");
+            assert_matches!(error, Some(ConnectorError::Invalid(_)), "{scheme}://{rest}");
         }
     }
 }

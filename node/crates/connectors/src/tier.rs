@@ -257,6 +257,8 @@ fn failed(error: &object_store::Error) -> ConnectorError {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use object_store::memory::InMemory;
 
     use super::*;
@@ -271,12 +273,12 @@ mod tests {
         for client in [files, objects] {
             client.create("a/b", "first".into()).await.unwrap();
             let again = client.create("a/b", "second".into()).await;
-            assert!(matches!(again, Err(ConnectorError::Exists(_))), "{again:?}");
+            assert_matches!(again, Err(ConnectorError::Exists(_)));
             assert_eq!(client.read("a/b", None).await.unwrap(), "first");
             assert_eq!(client.read("a/b", Some(3..9)).await.unwrap(), "st");
             assert_eq!(client.read("a/b", Some(7..9)).await.unwrap(), "");
             let missing = client.read("a/c", Some(0..1)).await;
-            assert!(matches!(missing, Err(ConnectorError::NotFound(_))), "{missing:?}");
+            assert_matches!(missing, Err(ConnectorError::NotFound(_)));
         }
     }
 }

@@ -117,7 +117,6 @@ impl ByteStrings {
     }
 
     /// Returns the strings in order.
-    #[must_use]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
         self.spans.iter().map(|span| self.arena.get(*span))
     }
@@ -162,7 +161,6 @@ impl Entries {
     }
 
     /// Returns the entries in order.
-    #[must_use]
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> + Clone {
         (0..self.len()).map(|index| self.at(index))
     }

@@ -287,6 +287,8 @@ impl<'a> Reader<'a> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -330,7 +332,7 @@ mod tests {
     #[test]
     fn an_impossible_count_is_rejected_before_allocating() {
         let huge = [255, 255, 255, 255, 0];
-        assert!(matches!(Reader::new(&huge).count(8), Err(Malformed::Short { .. })));
-        assert!(matches!(Reader::new(&huge).bytes(), Err(Malformed::Short { .. })));
+        assert_matches!(Reader::new(&huge).count(8), Err(Malformed::Short { .. }));
+        assert_matches!(Reader::new(&huge).bytes(), Err(Malformed::Short { .. }));
     }
 }

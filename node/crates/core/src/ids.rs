@@ -19,39 +19,48 @@ macro_rules! id {
 
 id!(
     /// A node's id. The meta group assigns one to each data directory.
-    NodeId, "n"
+    NodeId,
+    "n"
 );
 id!(
     /// A Raft group's id. A group is either the meta group or one partition of a stream.
-    GroupId, "g"
+    GroupId,
+    "g"
 );
 id!(
     /// A stream's id, independent of its name.
-    StreamId, "s"
+    StreamId,
+    "s"
 );
 id!(
     /// The id of one generation of a view. Rebuilding or replacing a view assigns a new id.
-    ViewId, "v"
+    ViewId,
+    "v"
 );
 id!(
     /// A producer's id, independent of its name.
-    ProducerId, "p"
+    ProducerId,
+    "p"
 );
 id!(
     /// A segment's id on this node. It is never reused, even after the segment is deleted.
-    SegmentId, "seg"
+    SegmentId,
+    "seg"
 );
 id!(
     /// The id of a pending request to a replica on this node.
-    RequestId, "r"
+    RequestId,
+    "r"
 );
 id!(
     /// The index of an entry in a Raft log, starting at 1.
-    Index, "i"
+    Index,
+    "i"
 );
 id!(
     /// A Raft term.
-    Term, "t"
+    Term,
+    "t"
 );
 
 impl GroupId {

@@ -363,7 +363,8 @@ impl Updates {
     /// Returns the id of a subscriber with a key, if it has taken all its rows and their frontiers.
     #[must_use]
     pub fn id_if_idle(&self) -> Option<u64> {
-        Some(self.progress.as_ref()?.id).filter(|_| self.queue.is_idle())
+        let id = self.progress.as_ref()?.id;
+        self.queue.is_idle().then_some(id)
     }
 
     /// Returns the next update, or `None` once the feed has ended. Cancelling it loses nothing.

@@ -136,7 +136,8 @@ impl Backfill {
             if parts.iter().all(|part| part.weights.is_empty()) {
                 let mut scans = self.former.iter().chain([&self.present]);
                 let is_whole = scans.all(Scan::is_whole);
-                return Ok(Some(input.rows.net(parts)?).filter(|_| is_whole));
+                let rows = input.rows.net(parts)?;
+                return Ok(is_whole.then_some(rows));
             }
             self.ready = Some(input.rows.net(parts)?);
         }

@@ -1,6 +1,5 @@
 //! An HTTP/1 server with header timeouts, which passes each connection's identity to the handlers.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -105,10 +104,10 @@ where
     B::Error: Into<BoxError>,
 {
     type Response = Response;
-    type Error = Infallible;
-    type Future = RouteFuture<Infallible>;
+    type Error = !;
+    type Future = RouteFuture<!>;
 
-    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), !>> {
         // A router is always ready.
         Poll::Ready(Ok(()))
     }

@@ -44,6 +44,8 @@ pub(crate) fn clear(dir: &Path) -> Result<(), StoreError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -57,7 +59,7 @@ mod tests {
         assert!(dir.path().join("raft/1.sst").exists());
         mark(dir.path()).unwrap();
         let lock = DirectoryLock::acquire(dir.path()).unwrap();
-        assert!(matches!(clear(dir.path()), Err(StoreError::InUse { .. })));
+        assert_matches!(clear(dir.path()), Err(StoreError::InUse { .. }));
         assert!(dir.path().join("identity").exists(), "the directory is still in use");
         drop(lock);
         clear(dir.path()).unwrap();

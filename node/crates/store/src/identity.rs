@@ -163,6 +163,8 @@ fn unescape(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -198,9 +200,9 @@ mod tests {
         require_version(dir.path(), NEWEST_VERSION).unwrap();
         check_format(dir.path()).unwrap();
         require_version(dir.path(), NEWEST_VERSION + 1).unwrap();
-        assert!(matches!(check_format(dir.path()), Err(StoreError::Format { .. })));
+        assert_matches!(check_format(dir.path()), Err(StoreError::Format { .. }));
         std::fs::write(dir.path().join(FORMAT_FILE), "alluvium data directory, format 2\n")
             .unwrap();
-        assert!(matches!(check_format(dir.path()), Err(StoreError::Format { .. })));
+        assert_matches!(check_format(dir.path()), Err(StoreError::Format { .. }));
     }
 }

@@ -154,7 +154,7 @@ impl Histogram {
 
     fn bucket_of(value: u64) -> usize {
         // Bucket n covers (2^(n-1), 2^n], so n is the bit length of `value - 1`.
-        let digits = u64::BITS - value.saturating_sub(1).leading_zeros();
+        let digits = value.saturating_sub(1).bit_width();
         (digits as usize).min(Self::BUCKETS - 1)
     }
 }

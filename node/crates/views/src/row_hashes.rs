@@ -67,7 +67,7 @@ impl Terms {
         if origin != Origin::Hashes {
             return self.push(&xxh3_64_with_seed(data, seed).to_le_bytes(), weight);
         }
-        for hash in data.chunks_exact(HASH_BYTES) {
+        for hash in data.as_chunks::<HASH_BYTES>().0 {
             self.push(hash, weight);
         }
     }

@@ -1,5 +1,6 @@
 //! Tests of the producer's batching and crash recovery.
 
+use std::assert_matches;
 use std::pin::pin;
 use std::task::{Context, Waker};
 
@@ -92,7 +93,7 @@ async fn a_failed_producer_stays_failed() {
     producer.append(&numbers(1)).await.unwrap();
     for _ in 0..2 {
         let refused = producer.flush().await.unwrap_err();
-        assert!(matches!(refused, ClientError::Refused { .. }), "{refused}");
+        assert_matches!(refused, ClientError::Refused { .. }, "{refused}");
     }
     assert!(producer.append(&numbers(1)).await.is_err());
     assert_eq!(node.held.lock().unwrap().len(), 0);

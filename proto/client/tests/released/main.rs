@@ -7,6 +7,8 @@
 mod release_2a75aba;
 mod release_6f120a5;
 
+use std::assert_matches;
+
 use alluvium_client::ClientError;
 
 #[tokio::test]
@@ -15,7 +17,7 @@ async fn the_programs_compile_and_report_a_bad_address() {
     let second = Box::pin(release_6f120a5::run("no port")).await;
     for outcome in [first, second] {
         let error = outcome.unwrap_err().downcast::<ClientError>().unwrap();
-        assert!(matches!(*error, ClientError::BadAddress { .. }), "{error}");
+        assert_matches!(*error, ClientError::BadAddress { .. }, "{error}");
         assert_eq!(release_2a75aba::describe(*error), "no port");
     }
 }

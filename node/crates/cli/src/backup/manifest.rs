@@ -220,6 +220,8 @@ pub fn from_base64(text: &str) -> Result<Bytes, ManifestError> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -251,7 +253,7 @@ mod tests {
     #[test]
     fn a_newer_format_is_distinguished_from_damage() {
         let error = Manifest::parse("{\"format\": 3, \"other\": 1}").unwrap_err();
-        assert!(matches!(error, ManifestError::Newer(3)), "{error}");
+        assert_matches!(error, ManifestError::Newer(3), "{error}");
     }
 
     #[test]

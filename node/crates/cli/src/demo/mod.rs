@@ -5,7 +5,6 @@
 pub mod application;
 mod trips;
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use alluvium_base::clock;
@@ -88,7 +87,7 @@ struct Feed {
 }
 
 impl Feed {
-    async fn flow(&mut self) -> Result<Infallible, ClientError> {
+    async fn flow(&mut self) -> Result<!, ClientError> {
         loop {
             tokio::time::sleep(APPEND_INTERVAL).await;
             self.catch_up().await?;

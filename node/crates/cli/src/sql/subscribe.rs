@@ -4,7 +4,6 @@
 //! NDJSON form one continuous stream. In table format, the frontier to resume from goes to standard
 //! error. A named consumer advances after each batch has been written and flushed.
 
-use std::convert::Infallible;
 use std::io::Write;
 
 use alluvium_client::{Client, Event, Frontier, Position, StreamSubscription};
@@ -24,7 +23,7 @@ pub async fn run(
     subscribe: &Subscribe,
     format: Format,
     out: &mut dyn Write,
-) -> Result<Infallible, CliError> {
+) -> Result<!, CliError> {
     let Subscribe { view, condition, from, consumer } = subscribe.clone();
     let from = match from {
         Start::Now => Position::Now,

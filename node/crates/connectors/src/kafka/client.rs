@@ -114,7 +114,7 @@ fn brokers(settings: &Settings) -> Result<Vec<(&str, u16)>> {
     let addresses = settings.required("brokers")?.split(',').map(|address| {
         let (host, port) = address.trim().rsplit_once(':')?;
         let is_host = |byte: u8| byte.is_ascii_alphanumeric() || b"._-:[]".contains(&byte);
-        Some((host, port.parse().ok()?)).filter(|_| !host.is_empty() && host.bytes().all(is_host))
+        (!host.is_empty() && host.bytes().all(is_host)).then_some((host, port.parse().ok()?))
     });
     addresses.collect::<Option<_>>().ok_or_else(|| {
         ConnectorError::Invalid("brokers takes HOST:PORT, or several separated by commas".into())

@@ -60,6 +60,8 @@ pub(super) fn check(known: &ProducerState, stamp: &ProducerSequence) -> Sequence
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use bytes::Bytes;
 
     use super::*;
@@ -108,7 +110,7 @@ mod tests {
         assert_eq!(append(partition, 0, 2, 2), expects(3), "the last record is new");
         assert_eq!(append(partition, 0, 4, 1), expects(3));
         for first in 3..20 {
-            assert!(matches!(append(partition, 0, first, 1), PartOutcome::Appended { .. }));
+            assert_matches!(append(partition, 0, first, 1), PartOutcome::Appended { .. });
         }
         assert_eq!(append(partition, 23, 0, 3), PartOutcome::Duplicate { offsets: None });
         assert_eq!(append(partition, 24, 20, 1), expects(0), "the producer has expired");
@@ -118,10 +120,10 @@ mod tests {
     fn a_forgotten_producer_resumes_and_no_earlier_batch_passes_for_a_duplicate() {
         let partition = &mut Partition::default();
         let mut resume = |first| append_stamped(partition, 0, stamp(first, 2).resuming(), 2);
-        assert!(matches!(resume(20), PartOutcome::Appended { .. }));
-        assert!(matches!(resume(20), PartOutcome::Duplicate { offsets: Some(_) }));
+        assert_matches!(resume(20), PartOutcome::Appended { .. });
+        assert_matches!(resume(20), PartOutcome::Duplicate { offsets: Some(_) });
         assert_eq!(resume(30), expects(22));
-        assert!(matches!(append(partition, 0, 22, 1), PartOutcome::Appended { .. }));
+        assert_matches!(append(partition, 0, 22, 1), PartOutcome::Appended { .. });
         assert_eq!(append(partition, 0, 18, 2), expects(23));
     }
 
@@ -129,9 +131,9 @@ mod tests {
     fn numbers_wrap() {
         let (partition, last) = (&mut Partition::default(), i32::MAX.cast_unsigned());
         for (first, count) in [(0, last), (last, 3), (2, 1)] {
-            assert!(matches!(append(partition, 0, first, count), PartOutcome::Appended { .. }));
+            assert_matches!(append(partition, 0, first, count), PartOutcome::Appended { .. });
         }
         let retry = append(partition, 0, last, 3);
-        assert!(matches!(retry, PartOutcome::Duplicate { offsets: Some(_) }));
+        assert_matches!(retry, PartOutcome::Duplicate { offsets: Some(_) });
     }
 }

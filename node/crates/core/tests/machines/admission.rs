@@ -1,5 +1,6 @@
 //! Whatever [`Meta::admit`] accepts can be applied, checkpointed and restored.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -283,12 +284,12 @@ fn a_command_beyond_a_limit_is_refused_and_its_entry_is_skipped() {
         meta.apply(Index(1), &create(&name).encode()).unwrap();
     }
     for (within, beyond) in [(wide_view(64), wide_view(65)), (deep_stream(32), deep_stream(33))] {
-        assert!(matches!(meta.admit(&beyond), Err(NotAdmitted::Invalid { .. })));
+        assert_matches!(meta.admit(&beyond), Err(NotAdmitted::Invalid { .. }));
         let before = meta.clone();
         let owned = MetaCommand::Owned { owner: "admin".into(), create: beyond.clone().into() };
         for command in [beyond, owned] {
             let outcome = meta.apply(Index(2), &command.encode());
-            assert!(matches!(outcome, Ok(MetaOutcome::Invalid { .. })), "{outcome:?}");
+            assert_matches!(outcome, Ok(MetaOutcome::Invalid { .. }));
             assert_eq!(meta, before);
         }
         meta.apply(Index(3), &meta.admit(&within).unwrap()).unwrap();

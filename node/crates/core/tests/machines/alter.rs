@@ -1,5 +1,7 @@
 //! Changes to the definition of a stream.
 
+use std::assert_matches;
+
 use alluvium_core::ids::ViewId;
 use alluvium_core::meta::access::decide::allows;
 use alluvium_core::meta::access::{OPERATOR, Object, Privilege};
@@ -54,7 +56,7 @@ fn changes_and_options_wait_for_the_cluster_version() {
     let create = MetaCommand::CreateStream { definition, if_not_exists: false, created_at };
     for command in [MetaCommand::AlterStream(alter), create] {
         let admitted = meta.admit(&command);
-        assert!(matches!(admitted, Err(NotAdmitted::ClusterVersionTooLow(_))), "{command:?}");
+        assert_matches!(admitted, Err(NotAdmitted::ClusterVersionTooLow(_)), "{command:?}");
     }
 }
 
@@ -175,8 +177,8 @@ fn grants_and_views_follow_a_renamed_stream() {
         rename.definition.name = name.into();
         run(&mut meta, &MetaCommand::AlterStream(rename.clone()))
     };
-    assert!(matches!(to("v"), MetaOutcome::NameTaken { .. }));
-    assert!(matches!(to("nowhere.t"), MetaOutcome::SchemaRefused(_)));
+    assert_matches!(to("v"), MetaOutcome::NameTaken { .. });
+    assert_matches!(to("nowhere.t"), MetaOutcome::SchemaRefused(_));
     assert_eq!(to("t"), MetaOutcome::StreamAltered);
     let view = &meta.views()["v"].current.definition;
     assert_eq!((view.reads.as_slice(), view.query.as_str()), (&["t".to_owned()][..], "after"));

@@ -1,5 +1,6 @@
 //! Property tests of the catalog on random commands. A failure prints the minimal input.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -359,7 +360,7 @@ fn a_producer_with_exhausted_epochs_is_rejected() {
         meta = meta.for_restored_cluster();
     }
     assert_eq!(open(&mut meta, "old"), MetaOutcome::ProducerEpochsExhausted { name: "old".into() });
-    assert!(matches!(open(&mut meta, "new"), MetaOutcome::ProducerOpened { .. }));
+    assert_matches!(open(&mut meta, "new"), MetaOutcome::ProducerOpened { .. });
 }
 
 proptest! {

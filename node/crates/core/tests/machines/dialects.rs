@@ -1,5 +1,7 @@
 //! The dialect of a view: its encoding, its cluster version, and the upgrade of a stored view.
 
+use std::assert_matches;
+
 use alluvium_core::ids::{Index, StreamId, ViewId};
 use alluvium_core::meta::{Meta, MetaCommand, MetaOutcome, NotAdmitted, POSTGRES_DIALECT};
 use alluvium_core::replica::Machine as _;
@@ -61,7 +63,7 @@ fn the_new_encodings_are_fixed_and_need_the_cluster_version() {
     for (command, bytes) in cases {
         let admitted = with_stream(POSTGRES_DIALECT).admit(&command).unwrap();
         assert_eq!(hex(&admitted), bytes.replace(' ', ""));
-        assert!(matches!(older.admit(&command), Err(NotAdmitted::ClusterVersionTooLow(_))));
+        assert_matches!(older.admit(&command), Err(NotAdmitted::ClusterVersionTooLow(_)));
     }
 }
 

@@ -1,5 +1,6 @@
 //! Dropping, bringing back and purging streams, and dropping producers.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -74,7 +75,7 @@ fn with_dropped_stream() -> Meta {
     ] {
         assert_eq!(run(&mut meta, &MetaCommand::Access(command)), MetaOutcome::AccessChanged);
     }
-    assert!(matches!(run(&mut meta, &keep("s")), MetaOutcome::StreamDropped(_)));
+    assert_matches!(run(&mut meta, &keep("s")), MetaOutcome::StreamDropped(_));
     meta
 }
 
@@ -96,7 +97,7 @@ fn a_stream_comes_back_with_its_rights_which_a_namesake_does_not_get() {
     assert_eq!(rights(&meta, "s"), [false; 3]);
     assert_eq!(run(&mut meta, &undrop("s")), MetaOutcome::StreamExists { name: "s".into() });
 
-    assert!(matches!(run(&mut meta, &undrop("old")), MetaOutcome::StreamUndropped(_)));
+    assert_matches!(run(&mut meta, &undrop("old")), MetaOutcome::StreamUndropped(_));
     assert_eq!(meta.stream("old").unwrap().groups, [GroupId(1)]);
     assert_eq!((rights(&meta, "old"), rights(&meta, "s")), ([true; 3], [false; 3]));
     assert_eq!(run(&mut meta, &undrop("old")), MetaOutcome::NothingToDo);
@@ -111,7 +112,7 @@ fn a_stream_is_purged_when_its_time_is_up_and_leaves_nothing() {
     let is_due =
         |now| plan(&meta, Duration::from_secs(60), Time(now), &BTreeMap::new()).contains(&purge);
     assert_eq!([is_due(8), is_due(9)], [false, true]);
-    assert!(matches!(run(&mut meta, &purge), MetaOutcome::StreamPurged(_)));
+    assert_matches!(run(&mut meta, &purge), MetaOutcome::StreamPurged(_));
     assert!(meta.placement(GroupId(1)).is_none());
     assert!(meta.access().grants().is_empty() && meta.access().policies().is_empty());
     assert_eq!(run(&mut meta, &undrop("s")), MetaOutcome::StreamUnknown { name: "s".into() });
@@ -156,7 +157,7 @@ fn the_commands_have_fixed_bytes_and_need_the_cluster_version() {
     run(&mut older, &MetaCommand::RaiseVersion { version: KEEPS_HISTORY - 1 });
     for (command, bytes) in cases {
         assert_eq!(hex(&upgraded().admit(&command).unwrap()), bytes.replace(' ', ""));
-        assert!(matches!(older.admit(&command), Err(NotAdmitted::ClusterVersionTooLow(_))));
+        assert_matches!(older.admit(&command), Err(NotAdmitted::ClusterVersionTooLow(_)));
     }
 }
 

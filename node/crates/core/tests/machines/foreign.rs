@@ -1,5 +1,6 @@
 //! Foreign objects, and the files in tiered storage.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 
 use alluvium_core::foreign::replication::{Gate, SourceTable, TableState, TableStatus, notices};
@@ -156,10 +157,10 @@ fn an_older_cluster_takes_none_of_it() {
     }
     let begin = MetaCommand::Tier { group: GROUP, change: TierChange::Begin(1) };
     for command in [change("a", ForeignChange::Drop(ForeignKind::Sink)), begin, stream] {
-        assert!(matches!(meta.admit(&command), Err(NotAdmitted::ClusterVersionTooLow(_))));
+        assert_matches!(meta.admit(&command), Err(NotAdmitted::ClusterVersionTooLow(_)));
     }
     let wrapper = grant(Privilege::Select, &Object::Table(Wrapper::S3.key()));
-    assert!(matches!(run(&mut meta, &wrapper), MetaOutcome::AccessRefused(_)));
+    assert_matches!(run(&mut meta, &wrapper), MetaOutcome::AccessRefused(_));
     assert_eq!(run(&mut at_version(FEDERATION), &wrapper), MetaOutcome::AccessChanged);
 }
 
@@ -224,12 +225,12 @@ fn kafka_needs_its_cluster_version_and_keeps_its_stored_form() {
     for (definition, stored) in [server, source].into_iter().zip(stored) {
         let command = change("a", ForeignChange::Create(definition));
         assert!(command.encode().ends_with(stored), "{:?}", command.encode());
-        assert!(matches!(older.admit(&command), Err(NotAdmitted::ClusterVersionTooLow(_))));
-        assert!(matches!(run(&mut meta, &command), MetaOutcome::ForeignChanged { .. }));
+        assert_matches!(older.admit(&command), Err(NotAdmitted::ClusterVersionTooLow(_)));
+        assert_matches!(run(&mut meta, &command), MetaOutcome::ForeignChanged { .. });
     }
     assert_eq!(Meta::restore(&meta.checkpoint()).as_ref(), Ok(&meta));
     let wrapper = grant(Privilege::Select, &Object::Table(Wrapper::Kafka.key()));
-    assert!(matches!(run(&mut older, &wrapper), MetaOutcome::AccessRefused(_)));
+    assert_matches!(run(&mut older, &wrapper), MetaOutcome::AccessRefused(_));
     assert_eq!(run(&mut meta, &wrapper), MetaOutcome::AccessChanged);
 }
 
@@ -293,7 +294,7 @@ fn a_suspect_stays_until_it_is_cleared_and_keeps_the_directory_in_use() {
     let clear = of_meta(TierChange::Clear(NodeId(2)));
     assert!(suspect.encode().ends_with(b"\x03\x02\0\0\0\0\0\0\0"));
     assert!(clear.encode().ends_with(b"\x04\x02\0\0\0\0\0\0\0"));
-    assert!(matches!(with_objects().admit(&suspect), Err(NotAdmitted::ClusterVersionTooLow(_))));
+    assert_matches!(with_objects().admit(&suspect), Err(NotAdmitted::ClusterVersionTooLow(_)));
 
     let mut meta = at_version(TIER_SUSPECTS);
     run(&mut meta, &create("b"));
@@ -370,7 +371,7 @@ fn a_source_of_a_schema_needs_its_cluster_version_and_keeps_its_stored_form() {
     ] {
         assert!(command.encode().ends_with(stored), "{:?}", command.encode());
         let refused = at_version(KAFKA).admit(&command);
-        assert!(matches!(refused, Err(NotAdmitted::ClusterVersionTooLow(_))));
+        assert_matches!(refused, Err(NotAdmitted::ClusterVersionTooLow(_)));
         run(&mut meta, &command);
     }
     let stored = [report, b"\x01\0\0\0\x01\0\0\0b\x01\0\0\0\0\0\0\0"].concat();
@@ -384,7 +385,7 @@ fn a_stand_in_is_counted_once_and_keeps_its_stored_form() {
     let stand_in = |node| change("a", ForeignChange::StandIn(ForeignKind::Source, node));
     let named = stand_in(Some(NodeId(9)));
     assert!(named.encode().ends_with(b"\x07\x03\x01\x09\0\0\0\0\0\0\0"));
-    assert!(matches!(at_version(KAFKA).admit(&named), Err(NotAdmitted::ClusterVersionTooLow(_))));
+    assert_matches!(at_version(KAFKA).admit(&named), Err(NotAdmitted::ClusterVersionTooLow(_)));
 
     let (mut meta, _) = with_schema_source();
     run(&mut meta, &named);
@@ -435,7 +436,7 @@ fn a_function_has_a_fixed_encoding_and_needs_its_version_and_its_schema() {
     assert!(at_version(10).check_cluster_version(&create("a")).is_err());
 
     let mut meta = at_version(11);
-    assert!(matches!(run(&mut meta, &create("s.a")), MetaOutcome::SchemaRefused(_)));
+    assert_matches!(run(&mut meta, &create("s.a")), MetaOutcome::SchemaRefused(_));
     assert_eq!(
         run(&mut meta, &create("a")),
         MetaOutcome::ForeignChanged { key: "function a".into() }

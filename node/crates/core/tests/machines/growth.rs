@@ -1,5 +1,7 @@
 //! The growth of a stream, in the catalog and in its partitions.
 
+use std::assert_matches;
+
 use alluvium_core::growth::Routing;
 use alluvium_core::ids::{Epoch, GroupId, Index, Offset, PartitionNumber, ProducerId, Sequence};
 use alluvium_core::meta::{AlterStream, GrowthPhase, GrowthReport, Meta, MetaCommand, MetaOutcome};
@@ -130,10 +132,10 @@ fn a_split_waits_for_staged_rows_and_a_child_knows_the_batches_of_its_parent() {
     let inherit = Command::Inherit(state);
     apply(&mut child, &inherit);
     assert!(parent.time() < child.time());
-    assert!(matches!(append(&mut child, 2, 0), Some(PartOutcome::Duplicate { .. })));
-    assert!(matches!(append(&mut child, 2, 1), Some(PartOutcome::Appended { .. })));
+    assert_matches!(append(&mut child, 2, 0), Some(PartOutcome::Duplicate { .. }));
+    assert_matches!(append(&mut child, 2, 1), Some(PartOutcome::Appended { .. }));
     apply(&mut child, &inherit);
-    assert!(matches!(append(&mut child, 2, 1), Some(PartOutcome::Duplicate { .. })));
+    assert_matches!(append(&mut child, 2, 1), Some(PartOutcome::Duplicate { .. }));
 }
 
 #[test]

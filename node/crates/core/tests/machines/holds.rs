@@ -1,5 +1,6 @@
 //! The release of events, and the dataflows that hold them.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use alluvium_core::ids::{GroupId, Index, NodeId, Offset, PartitionNumber, StreamId, ViewId};
@@ -305,7 +306,7 @@ fn a_change_that_was_checked_before_the_first_release_is_refused() {
     let seen = meta.revision();
     assert!(releases(&mut meta, 30));
     let outcome = apply(&mut meta, &guarded(seen, rebuild));
-    assert!(matches!(outcome, MetaOutcome::ViewBuilding { .. }));
+    assert_matches!(outcome, MetaOutcome::ViewBuilding { .. });
 }
 
 #[test]

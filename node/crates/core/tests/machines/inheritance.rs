@@ -1,5 +1,7 @@
 //! Generations of folds that inherit their state.
 
+use std::assert_matches;
+
 use alluvium_core::ids::{Offset, PartitionNumber, ViewId};
 use alluvium_core::lineage::{Edit, ErasedKeys, Lineage};
 use alluvium_core::meta::version::INHERITED_STATE;
@@ -74,7 +76,7 @@ fn current(meta: &Meta) -> (u64, Option<&Lineage>) {
 fn only_a_built_generation_passes_its_state_on() {
     let mut meta = with_fold();
     let first = delete(erasure(1), Some(deletion(&meta, 0)));
-    assert!(matches!(run(&mut meta, &first), MetaOutcome::Invalid { .. }));
+    assert_matches!(run(&mut meta, &first), MetaOutcome::Invalid { .. });
     assert!(meta.streams()["s"].definition.schema.deleted().is_empty());
 
     finish_build(&mut meta, 1);
@@ -85,7 +87,7 @@ fn only_a_built_generation_passes_its_state_on() {
 
     // Groups can be erased without any event.
     let second = delete(erasure(2), None);
-    assert!(matches!(run(&mut meta, &second), MetaOutcome::AlterOutdated { .. }));
+    assert_matches!(run(&mut meta, &second), MetaOutcome::AlterOutdated { .. });
     finish_build(&mut meta, 2);
     run(&mut meta, &second);
     assert_eq!(current(&meta), (3, Some(&erasure(2))));
@@ -122,7 +124,7 @@ fn an_heir_is_not_cancelled() {
     finish_build(&mut meta, 1);
     run(&mut meta, &first_erasure());
     let cancel = MetaCommand::CancelView { name: "v".into() };
-    assert!(matches!(run(&mut meta, &cancel), MetaOutcome::Invalid { .. }));
+    assert_matches!(run(&mut meta, &cancel), MetaOutcome::Invalid { .. });
     assert_eq!(current(&meta), (2, Some(&erasure(1))));
 }
 
@@ -134,7 +136,7 @@ fn a_replacement_has_its_lineage_and_holds_up_an_erasure() {
     let definition = meta.view("v").unwrap().current.definition.clone();
     let replace = Inheritance::Replace { heir: heir.clone(), definition, created_at: Time(9) };
     run(&mut meta, &MetaCommand::Inherit(Box::new(replace)));
-    assert!(matches!(run(&mut meta, &delete(erasure(1), None)), MetaOutcome::Invalid { .. }));
+    assert_matches!(run(&mut meta, &delete(erasure(1), None)), MetaOutcome::Invalid { .. });
     finish_build(&mut meta, 2);
     assert_eq!(current(&meta), (2, Some(&heir)));
 }

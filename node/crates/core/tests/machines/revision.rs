@@ -1,5 +1,7 @@
 //! Guarded commands, and the record of the views that an older release may have falsified.
 
+use std::assert_matches;
+
 use alluvium_core::ids::ViewId;
 use alluvium_core::meta::access::{AccessCommand, OPERATOR, Policy};
 use alluvium_core::meta::version::{ROW_SECURITY, VIEW_BINDINGS};
@@ -33,7 +35,7 @@ fn a_policy_and_a_change_of_a_table_conflict_in_either_order() {
     assert_eq!(run(&mut meta, &drop_view(seen)), MetaOutcome::GuardOutdated);
 
     let seen = meta.revision();
-    assert!(matches!(run(&mut meta, &drop_view(seen)), MetaOutcome::ViewDropped(_)));
+    assert_matches!(run(&mut meta, &drop_view(seen)), MetaOutcome::ViewDropped(_));
     assert_eq!(run(&mut meta, &create_policy("r", seen)), MetaOutcome::GuardOutdated);
 
     // The stored forms.

@@ -1,5 +1,7 @@
 //! Schemas, and the renaming of views.
 
+use std::assert_matches;
+
 use alluvium_core::ids::{Index, ViewId};
 use alluvium_core::meta::access::decide::allows;
 use alluvium_core::meta::access::{AccessCommand, Granted, OPERATOR, Object, Privilege};
@@ -70,7 +72,7 @@ fn schemas_and_renames_wait_for_the_cluster_version() {
     let on_schema = grant(Privilege::Create, &Object::Schema("shop".into()));
     for command in [create_schema(), drop_schema(), create("shop.s"), rename("b", &[]), on_schema] {
         let admitted = meta.admit(&command);
-        assert!(matches!(admitted, Err(NotAdmitted::ClusterVersionTooLow(_))), "{command:?}");
+        assert_matches!(admitted, Err(NotAdmitted::ClusterVersionTooLow(_)), "{command:?}");
     }
 }
 
@@ -120,8 +122,8 @@ fn a_renamed_view_keeps_its_id_grants_and_readers() {
     let before = meta.clone();
     let outdated = MetaOutcome::RenameOutdated { name: "a".into() };
     assert_eq!(run(&mut meta, &rename("z", &[])), outdated);
-    assert!(matches!(run(&mut meta, &rename("s", &[2])), MetaOutcome::NameTaken { .. }));
-    assert!(matches!(run(&mut meta, &rename("reader", &[2])), MetaOutcome::ViewExists { .. }));
+    assert_matches!(run(&mut meta, &rename("s", &[2])), MetaOutcome::NameTaken { .. });
+    assert_matches!(run(&mut meta, &rename("reader", &[2])), MetaOutcome::ViewExists { .. });
     assert_eq!(meta, before);
 
     assert_eq!(run(&mut meta, &rename("z", &[2])), MetaOutcome::ViewRenamed);

@@ -1,7 +1,6 @@
 //! Merges the changes of all shards into one feed. They end their rounds at the same cuts, so none
 //! has to be stopped.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,7 +102,7 @@ impl Shards {
 
 impl Follower {
     /// Publishes the rounds after `round`.
-    async fn run(&mut self, mut sources: Vec<Source>, mut round: u64) -> Result<Infallible, End> {
+    async fn run(&mut self, mut sources: Vec<Source>, mut round: u64) -> Result<!, End> {
         loop {
             round += 1;
             let mut reached = Arc::default();

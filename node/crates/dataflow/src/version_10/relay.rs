@@ -10,7 +10,6 @@
 //! With `idle_after`, rows change while the frontier stands still, so it does not tell which
 //! changes a snapshot has. Each subscriber of such a view gets a relay of its own.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -130,10 +129,7 @@ impl Relay {
         }
     }
 
-    async fn relay(
-        &mut self,
-        joining: &mut mpsc::UnboundedReceiver<Joining>,
-    ) -> Result<Infallible, End> {
+    async fn relay(&mut self, joining: &mut mpsc::UnboundedReceiver<Joining>) -> Result<!, End> {
         let mut published = self.gathered.target.clone();
         while self.feed.has_subscribers() {
             let mut joined = None;

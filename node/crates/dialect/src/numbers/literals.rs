@@ -3,7 +3,6 @@
 //! Exponents are written out. A number of more than 38 digits becomes a float, unless a cast or an
 //! `INSERT` names its type.
 
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use alluvium_functions::numbers::decimal;
@@ -29,14 +28,14 @@ struct Numbers {
 }
 
 impl VisitorMut for Numbers {
-    type Break = Infallible;
+    type Break = !;
 
-    fn pre_visit_statement(&mut self, statement: &mut Statement) -> ControlFlow<Infallible> {
+    fn pre_visit_statement(&mut self, statement: &mut Statement) -> ControlFlow<!> {
         self.is_inserted = matches!(statement, Statement::Insert(_));
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Infallible> {
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<!> {
         let is_inserted = std::mem::take(&mut self.is_inserted);
         each_cell(&mut query.body, &mut |cell| {
             if is_inserted {
@@ -53,14 +52,14 @@ impl VisitorMut for Numbers {
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<!> {
         if let Expr::Cast { expr: number, .. } = expr {
             quote_if_long(number);
         }
         ControlFlow::Continue(())
     }
 
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<!> {
         if let Some(text) = fraction(expr) {
             *expr = match written_out(text) {
                 Some(plain) => Expr::value(Value::Number(plain, false)),

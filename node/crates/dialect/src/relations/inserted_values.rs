@@ -4,7 +4,6 @@
 //! in a subquery. That is right only for a list whose cells are themselves the inserted values.
 //! Every other list is wrapped in a marked subquery, which [`NestedValues`] plans as a query would.
 
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use alluvium_sql::walk::Edit;
@@ -79,9 +78,9 @@ fn rewrite_source(query: &mut Query) {
 }
 
 impl VisitorMut for Wrapper {
-    type Break = Infallible;
+    type Break = !;
 
-    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<Infallible> {
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<!> {
         wrap_lists(&mut query.body);
         ControlFlow::Continue(())
     }

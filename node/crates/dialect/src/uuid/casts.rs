@@ -1,6 +1,5 @@
 //! Replaces casts to `UUID` and `UUID[]`, which DataFusion does not know, with calls.
 
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use alluvium_functions::uuid::{Conversion, RANDOM};
@@ -22,10 +21,10 @@ pub(super) fn spell(statement: &mut Statement, _: &SessionState) -> Result<()> {
 struct Casts;
 
 impl VisitorMut for Casts {
-    type Break = Infallible;
+    type Break = !;
 
     /// A column keeps its name when it is cast.
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<Infallible> {
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<!> {
         for item in &mut select.projection {
             let SelectItem::UnnamedExpr(cast) = item else { continue };
             let Expr::Cast { expr, data_type: DataType::Uuid, .. } = cast else { continue };
@@ -41,7 +40,7 @@ impl VisitorMut for Casts {
         ControlFlow::Continue(())
     }
 
-    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
+    fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<!> {
         if let Some(spelled) = spelled(expr) {
             *expr = spelled;
         }
@@ -49,7 +48,7 @@ impl VisitorMut for Casts {
     }
 
     /// DataFusion requires the same mark on all values in a column of `VALUES`.
-    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<Infallible> {
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<!> {
         let SetExpr::Values(values) = query.body.as_mut() else { return ControlFlow::Continue(()) };
         let is_uuid = |value: &Expr| {
             let makers = [Conversion::Parse.name(), Conversion::TryParse.name(), RANDOM];

@@ -70,7 +70,7 @@ fn utf8(bytes: &[u8]) -> Result<String, String> {
 /// Decodes a NUMERIC: base-10000 digits and the weight of the first one.
 fn numeric(bytes: &[u8]) -> Option<String> {
     let words: Vec<i16> =
-        bytes.chunks_exact(2).map(|pair| i16::from_be_bytes([pair[0], pair[1]])).collect();
+        bytes.as_chunks().0.iter().map(|pair| i16::from_be_bytes(*pair)).collect();
     let [count, weight, sign, scale, digits @ ..] = words.as_slice() else {
         return None;
     };

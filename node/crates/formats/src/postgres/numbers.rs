@@ -158,7 +158,9 @@ pub fn put_numeric(out: &mut BytesMut, digits: &str) {
     text.push_str(&"0".repeat((4 - text.len() % 4) % 4));
     let groups: Vec<i16> = text
         .as_bytes()
-        .chunks_exact(4)
+        .as_chunks::<4>()
+        .0
+        .iter()
         .map(|group| group.iter().fold(0, |sum, digit| sum * 10 + i16::from(digit - b'0')))
         .collect();
     let short = |length: usize| i16::try_from(length).unwrap_or(i16::MAX);

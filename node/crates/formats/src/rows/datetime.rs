@@ -53,8 +53,8 @@ pub(super) fn time_of_number(digits: &str) -> Option<i64> {
 
 /// Splits a text into fields.
 pub(super) fn fields(text: &str) -> Result<TimeFields<'_>, BadTime> {
-    Some(text)
-        .filter(|_| text.len() <= TEXT_BYTES_MAX)
+    (text.len() <= TEXT_BYTES_MAX)
+        .then_some(text)
         .and_then(TimeFields::of)
         .ok_or(BadTime::Malformed)
 }

@@ -74,8 +74,10 @@ pub(super) fn bytes(text: &str) -> Option<Vec<u8>> {
         return None;
     }
     digits
-        .chunks_exact(2)
-        .map(|pair| Some(hex_digit(pair[0])? << 4 | hex_digit(pair[1])?))
+        .as_chunks()
+        .0
+        .iter()
+        .map(|&[high, low]| Some(hex_digit(high)? << 4 | hex_digit(low)?))
         .collect()
 }
 

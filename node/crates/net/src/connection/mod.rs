@@ -105,7 +105,7 @@ impl Conn {
             Io::Plain(stream) => {
                 let mut first = [0];
                 let count = stream.peek(&mut first).await?;
-                Ok(Some(first[0]).filter(|_| 0 < count))
+                Ok((0 < count).then_some(first[0]))
             }
             Io::Tls(_) => Ok(None),
         }

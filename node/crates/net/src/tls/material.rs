@@ -59,6 +59,7 @@ pub struct Material {
 }
 
 /// Returns the `ring` cryptography provider.
+#[expect(deprecated, reason = "post-quantum key exchange needs aws-lc, a large C library")]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }

@@ -362,7 +362,7 @@ fn with_renamed(expression: &str, from: &str, to: &str) -> Result<String, SqlErr
         if let Some(column) = column.filter(|it| denotes(&it.value, it.quote_style, from)) {
             *column = ident(to);
         }
-        ControlFlow::<std::convert::Infallible>::Continue(())
+        ControlFlow::<!>::Continue(())
     });
     Ok(stored_text::print(expression))
 }

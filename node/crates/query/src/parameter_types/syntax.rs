@@ -1,6 +1,5 @@
 //! The parameter types that follow from the syntax alone.
 
-use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use alluvium_core::schema::ColumnType;
@@ -47,9 +46,9 @@ impl ParameterTypes {
 struct Casts<'a>(&'a mut ParameterTypes);
 
 impl VisitorMut for Casts<'_> {
-    type Break = Infallible;
+    type Break = !;
 
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<!> {
         if let Expr::Cast { expr, data_type, .. } = expr
             && let Some(index) = parameter(expr)
         {
@@ -63,9 +62,9 @@ impl VisitorMut for Casts<'_> {
 struct Places<'a>(&'a mut ParameterTypes);
 
 impl VisitorMut for Places<'_> {
-    type Break = Infallible;
+    type Break = !;
 
-    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<Infallible> {
+    fn pre_visit_query(&mut self, query: &mut Query) -> ControlFlow<!> {
         let mut counts = Vec::from_iter(query.fetch.iter().flat_map(|fetch| &fetch.quantity));
         if let Some(LimitClause::LimitOffset { limit, offset, .. }) = &query.limit_clause {
             counts.extend(limit.iter().chain(offset.iter().map(|offset| &offset.value)));
@@ -74,14 +73,14 @@ impl VisitorMut for Places<'_> {
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<Infallible> {
+    fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<!> {
         for condition in select.selection.iter().chain(&select.having) {
             self.0.expect(condition, &ColumnType::Boolean);
         }
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<Infallible> {
+    fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<!> {
         if let TableFactor::Table { name, args: Some(args), .. } = table
             && name.to_string().eq_ignore_ascii_case("generate_series")
         {
@@ -101,7 +100,7 @@ impl VisitorMut for Places<'_> {
         ControlFlow::Continue(())
     }
 
-    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<Infallible> {
+    fn pre_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<!> {
         use ColumnType::{Boolean, Integer, Text};
         let types = &mut *self.0;
         match expr {

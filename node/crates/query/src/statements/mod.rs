@@ -312,7 +312,7 @@ async fn dispatch(
         Statement::KillQuery { id } => {
             let rights = context.rights();
             let is_operator = rights.on_cluster(Privilege::Operate).is_ok();
-            let of = Some(rights.caller()).filter(|_| !is_operator);
+            let of = (!is_operator).then_some(rights.caller());
             context.host.kill_query(&id, of).await?;
             Ok(QueryResult::done(CommandTag::KillQuery))
         }

@@ -1,5 +1,6 @@
 //! Views that compare values with `now()`.
 
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -159,7 +160,7 @@ async fn a_subscriber_hears_of_the_time_only_when_it_changes_a_row() {
     }
     let Some(Update::Rows(changes)) = updates.next().await else { panic!("no rows came first") };
     assert_eq!(changes.weights, [-1]);
-    assert!(matches!(updates.next().await, Some(Update::Reached(_))));
+    assert_matches!(updates.next().await, Some(Update::Reached(_)));
 }
 
 #[tokio::test]

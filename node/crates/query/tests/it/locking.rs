@@ -1,5 +1,6 @@
 //! `SELECT … FOR UPDATE`: its results, the rows that it locks, and its refusals.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -130,7 +131,7 @@ async fn only_the_execution_of_a_prepared_query_locks() {
     session.rows("EXPLAIN SELECT * FROM jobs FOR UPDATE").await;
     let sql = "SELECT * FROM jobs WHERE id > $1 ORDER BY id LIMIT $2 FOR UPDATE";
     let described = session.engine.describe(sql, &[]).await.unwrap();
-    assert!(matches!(&described.rows, ResultShape::Of(schema) if schema.fields().len() == 2));
+    assert_matches!(&described.rows, ResultShape::Of(schema) if schema.fields().len() == 2);
     let one = |column_type| Parameter { column_type, text: Some("1".into()) };
     let values = Vec::from_iter(described.parameters.into_iter().map(one));
     session.engine.run_with(sql, &values, Freshness::Linearizable).await.unwrap();

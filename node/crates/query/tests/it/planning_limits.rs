@@ -1,6 +1,8 @@
 //! Tests that statements which would exhaust the stack, memory or time of planning are refused, and
 //! that large ordinary statements are not.
 
+use std::assert_matches;
+
 use alluvium_query::ErrorKind;
 
 use crate::world::World;
@@ -31,7 +33,7 @@ async fn assert_refused(world: &World, sql: &str, expected: &str) {
     let start: String = sql.chars().take(100).collect();
     let Err(error) = world.run(sql).await else { panic!("{start} was planned") };
     assert!(error.to_string().contains(expected), "{start}: {error}");
-    assert!(matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Syntax), "{start}");
+    assert_matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Syntax, "{start}");
 }
 
 #[tokio::test]

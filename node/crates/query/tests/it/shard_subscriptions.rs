@@ -1,5 +1,7 @@
 //! Subscriptions to a view with shards. Nothing advances by itself here.
 
+use std::assert_matches;
+
 use alluvium_dataflow::feed::Update;
 use alluvium_query::Followed;
 use alluvium_query::host::CatalogHost;
@@ -74,5 +76,5 @@ async fn too_many_changes_between_two_frontiers_cut_the_subscribers_off() {
     world.host.restart_dataflows(500_000, 100);
     let mut followed = follow(&world).await;
     world.script("INSERT INTO s SELECT * FROM generate_series(100, 20000); TABLE v").await;
-    assert!(matches!(followed.updates.next().await, Some(Update::Overflow)));
+    assert_matches!(followed.updates.next().await, Some(Update::Overflow));
 }

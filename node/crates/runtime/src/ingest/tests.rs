@@ -1,5 +1,7 @@
 //! Tests how the results of parts combine into a batch's result, and how retries are routed.
 
+use std::assert_matches;
+
 use alluvium_core::ids::{Epoch, ProducerId, Sequence, StreamId};
 use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use alluvium_core::stream::{Stream, StreamDefinition};
@@ -65,22 +67,19 @@ async fn a_partial_append_is_retryable_only_with_a_sequence() {
     };
     for answers in [vec![done(), Err(BUSY)], vec![Err(BUSY), done()]] {
         let plain = answered(None, answers.clone()).await;
-        assert!(matches!(plain, Err(AppendError::InDoubt)), "{plain:?}");
+        assert_matches!(plain, Err(AppendError::InDoubt));
         let stamped = answered(Some(stamp), answers).await;
-        assert!(matches!(stamped, Err(AppendError::Busy { .. })), "{stamped:?}");
+        assert_matches!(stamped, Err(AppendError::Busy { .. }));
     }
     // A part with an unknown outcome may have been appended, regardless of the other part.
     for answers in [vec![Err(AppendError::Lost)], vec![Err(BUSY), Err(AppendError::Lost)]] {
         let plain = answered(None, answers.clone()).await;
-        assert!(matches!(plain, Err(AppendError::InDoubt)), "{plain:?}");
+        assert_matches!(plain, Err(AppendError::InDoubt));
         let stamped = answered(Some(stamp), answers).await;
-        assert!(
-            matches!(stamped, Err(AppendError::Lost | AppendError::Busy { .. })),
-            "{stamped:?}"
-        );
+        assert_matches!(stamped, Err(AppendError::Lost | AppendError::Busy { .. }));
     }
     let nothing = answered(None, vec![Err(BUSY), Err(BUSY)]).await;
-    assert!(matches!(nothing, Err(AppendError::Busy { .. })), "{nothing:?}");
+    assert_matches!(nothing, Err(AppendError::Busy { .. }));
     assert_eq!(answered(None, vec![done(), done()]).await.unwrap().partitions.len(), 2);
 }
 

@@ -8,7 +8,6 @@
 //! directly. All other calls go through the router, whose matching and cloning cost about as much
 //! as reading one row.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -56,7 +55,7 @@ pub(super) struct Dispatcher {
     others: Routes,
 }
 
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, !>> + Send>>;
 
 impl Dispatcher {
     /// Creates a dispatcher for these services, whose calls share one inbound memory budget.
@@ -157,10 +156,10 @@ fn traced(request: &Request<Body>) -> Span {
 
 impl Service<Request<Body>> for Dispatcher {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = ResponseFuture;
 
-    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), !>> {
         // Neither the services nor the router ever report that they are not ready.
         Poll::Ready(Ok(()))
     }

@@ -5,7 +5,6 @@
 //! event carries rows and the frontier they reach. A `failure` event ends the stream with an error.
 //! An invalid request is rejected before any event is sent.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -119,7 +118,7 @@ pub async fn changes(
         let error = node.policy_change(&requester, &name, &allowed)?;
         Some(event(Err(error.into()), &RowKey::default(), ""))
     });
-    let events = Sse::new(events.map(Ok::<Event, Infallible>));
+    let events = Sse::new(events.map(Ok::<Event, !>));
     let events = events.keep_alive(KeepAlive::new().interval(KEEP_ALIVE_INTERVAL));
     Ok(([(header::CACHE_CONTROL, "no-store")], events).into_response())
 }

@@ -4,7 +4,6 @@
 //! reach, so a browser's `EventSource` resumes by itself. `missed` tells of events that retention
 //! has deleted, and `failure` ends the stream.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use alluvium_core::meta::access::Privilege;
@@ -73,7 +72,7 @@ pub async fn subscribe(
             |it: Failure| Event::default().event("failure").data(it.document().to_string());
         message.map_err(failed).and_then(event).unwrap_or_else(failure)
     });
-    let events = Sse::new(futures::stream::iter([first]).chain(rest).map(Ok::<_, Infallible>));
+    let events = Sse::new(futures::stream::iter([first]).chain(rest).map(Ok::<_, !>));
     Ok(([(header::CACHE_CONTROL, "no-store")], events.keep_alive(KeepAlive::new())).into_response())
 }
 

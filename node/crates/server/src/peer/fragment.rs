@@ -250,6 +250,8 @@ pub(crate) fn failed(error: &SqlError) -> proto::ErrandFailure {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use alluvium_query::{ErrorKind, Location, SqlState};
     use alluvium_service::read::fragment::FragmentError;
     use alluvium_service::read::fragment::failure;
@@ -263,7 +265,7 @@ mod tests {
             let rows: Bytes = (0..length).map(|at| at.to_le_bytes()[0]).collect();
             let parts = parts_of(rows.clone());
             assert_eq!(parts.len(), count);
-            assert!(matches!(parts.last(), Some(Part::Rows(_))));
+            assert_matches!(parts.last(), Some(Part::Rows(_)));
             let sent = parts.into_iter().flat_map(|part| match part {
                 Part::Begun(bytes) | Part::Rows(bytes) => bytes,
                 Part::Done(_) | Part::Failed(_) => Bytes::new(),

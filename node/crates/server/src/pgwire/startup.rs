@@ -143,7 +143,7 @@ pub(super) fn options(body: &[u8]) -> Vec<(String, String)> {
     let texts =
         body.split(|byte| *byte == 0).map(|text| String::from_utf8_lossy(text).into_owned());
     let texts: Vec<String> = texts.collect();
-    let pairs = texts.chunks_exact(2).filter(|pair| !pair[0].is_empty());
+    let pairs = texts.as_chunks::<2>().0.iter().filter(|pair| !pair[0].is_empty());
     pairs.map(|pair| (pair[0].clone(), pair[1].clone())).collect()
 }
 

@@ -1,7 +1,6 @@
 //! Finds the step of a log after which a subscription begins.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -82,7 +81,7 @@ impl Search<'_> {
     }
 
     /// Starts a stopwatch once the view has caught up. Fails with the cause if it is parked.
-    async fn probe(&self, caught_up: &OnceLock<Stopwatch>) -> Result<Infallible, SqlError> {
+    async fn probe(&self, caught_up: &OnceLock<Stopwatch>) -> Result<!, SqlError> {
         loop {
             tokio::time::sleep(PROBE_DELAY).await;
             let rows = self.view.present(self.node)?.rows;

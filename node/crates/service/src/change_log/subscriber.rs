@@ -4,7 +4,6 @@
 //! A subscriber whose condition has a key gets live changes from a shared feed, and reads the log
 //! itself whenever that does not cover its position.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -100,7 +99,7 @@ pub(crate) async fn subscribe_in_steps(
 }
 
 impl Subscription<'_> {
-    async fn run(mut self, from: &Begin) -> Result<Infallible, End> {
+    async fn run(mut self, from: &Begin) -> Result<!, End> {
         let search = Search {
             node: self.node,
             view: self.view,

@@ -153,6 +153,7 @@ pub fn query_from_proto(query: proto::RunningQuery) -> QueryRow {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
     use std::sync::Arc;
 
     use super::*;
@@ -179,7 +180,7 @@ mod tests {
         assert_eq!(row.state, StatementState::Streaming.name());
         drop(place);
         assert!(rows(me, &statements).is_empty());
-        assert!(matches!(kill(me, &statements, "3-1", None), Err(HostError::UnknownQuery { .. })));
+        assert_matches!(kill(me, &statements, "3-1", None), Err(HostError::UnknownQuery { .. }));
     }
 
     #[tokio::test]
@@ -190,8 +191,9 @@ mod tests {
         let first = statements.admit("SELECT 1", Protocol::Grpc, &by, None).unwrap();
         let _second = statements.admit("SELECT 2", Protocol::Http, &by, None).unwrap();
         for id in ["1", "x-1", "3-", ""] {
-            assert!(
-                matches!(kill(me, &statements, id, None), Err(HostError::Invalid { .. })),
+            assert_matches!(
+                kill(me, &statements, id, None),
+                Err(HostError::Invalid { .. }),
                 "{id}"
             );
         }
@@ -215,7 +217,7 @@ mod tests {
         let listed = rows(me, &statements);
         assert!(listed[0].caller == ann && !listed[0].statement.contains("hunter2"), "{listed:?}");
         let unknown = kill(me, &statements, "3-1", Some(&ben));
-        assert!(matches!(unknown, Err(HostError::UnknownQuery { .. })));
+        assert_matches!(unknown, Err(HostError::UnknownQuery { .. }));
         assert_eq!(rows(me, &statements)[0].state, StatementState::Planning.name());
         kill(me, &statements, "3-1", Some(&ann)).unwrap();
         assert_eq!(rows(me, &statements)[0].state, StatementState::Stopping.name());
@@ -226,10 +228,10 @@ mod tests {
         let (node, peer) = (NodeId(4), "n4".to_owned());
         let killed = |stopped| remote_kill_result("4-1", node, stopped);
         assert!(killed(Ok(true)).is_ok());
-        assert!(matches!(killed(Ok(false)), Err(HostError::UnknownQuery { .. })));
+        assert_matches!(killed(Ok(false)), Err(HostError::UnknownQuery { .. }));
         let unknown = killed(Err(PeerError::Unknown { node }));
-        assert!(matches!(unknown, Err(HostError::Invalid { .. })), "{unknown:?}");
+        assert_matches!(unknown, Err(HostError::Invalid { .. }));
         let silent = killed(Err(PeerError::Unreachable { peer, reason: "gone".into() }));
-        assert!(matches!(silent, Err(HostError::Unavailable { .. })), "{silent:?}");
+        assert_matches!(silent, Err(HostError::Unavailable { .. }));
     }
 }

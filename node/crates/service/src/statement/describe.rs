@@ -88,6 +88,8 @@ async fn with_deadline<T>(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use alluvium_core::meta::access::caller::Caller;
 
     use super::*;
@@ -102,9 +104,9 @@ mod tests {
         assert_eq!(with_deadline(&place, None, async { Ok(7) }).await.unwrap(), 7);
         let endless = std::future::pending::<Result<(), SqlError>>;
         let late = with_deadline(&place, Some(Duration::ZERO), endless()).await;
-        assert!(matches!(late, Err(StatementError::Deadline { .. })), "{late:?}");
+        assert_matches!(late, Err(StatementError::Deadline { .. }));
         assert!(statements.stop(statements.running()[0].0, None));
         let stopped = with_deadline(&place, None, endless()).await;
-        assert!(matches!(stopped, Err(StatementError::Cancelled)), "{stopped:?}");
+        assert_matches!(stopped, Err(StatementError::Cancelled));
     }
 }

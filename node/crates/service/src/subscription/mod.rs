@@ -18,7 +18,6 @@ mod keyed;
 mod position;
 pub mod reader;
 
-use std::convert::Infallible;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -276,7 +275,7 @@ async fn start(
 }
 
 impl Follower {
-    async fn run(&mut self, served: &ServedStream) -> Result<Infallible, SqlError> {
+    async fn run(&mut self, served: &ServedStream) -> Result<!, SqlError> {
         for (partition, _) in served.stream.partitions() {
             self.skip_to(partition, reader::held_offsets(served, partition).await?.start).await?;
         }

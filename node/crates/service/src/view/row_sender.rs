@@ -1,6 +1,5 @@
 //! Sends the changed rows of a table or dataflow that one subscriber may see and has asked for.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use alluvium_core::ids::ViewId;
@@ -42,7 +41,7 @@ impl From<SqlError> for End {
 /// Runs a subscription until it fails or its subscriber is gone.
 pub(crate) async fn until_end(
     parts: &Parts,
-    subscription: impl Future<Output = Result<Infallible, End>>,
+    subscription: impl Future<Output = Result<!, End>>,
 ) -> Result<(), ViewAccessError> {
     tokio::select! {
         () = parts.closed() => Ok(()),

@@ -6,7 +6,6 @@
 //! Before cluster version [`CHANGE_LOGS`], dataflows are followed in this way too. They then resume
 //! only if nothing has changed meanwhile.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -35,7 +34,7 @@ pub(super) struct Subscription<'a> {
 }
 
 impl Subscription<'_> {
-    pub async fn run(mut self, from: &Begin) -> Result<Infallible, End> {
+    pub async fn run(mut self, from: &Begin) -> Result<!, End> {
         let key = self.sender.key();
         let Followed { mut snapshot, frontiers, mut updates, .. } =
             self.engine.follow_key(self.sender.rows, key.as_ref()).await?;

@@ -73,7 +73,8 @@ fn text(copy: &CopyIn, lines: Lines<'_>) -> Parsed {
             }
             end => {
                 let is_null = &line[raw_start..at] == copy.layout.null.as_bytes();
-                row.push(Some(std::mem::take(&mut value)).filter(|_| !is_null));
+                let field = std::mem::take(&mut value);
+                row.push((!is_null).then_some(field));
                 if end.is_none() {
                     return Parsed::Row(length, row);
                 }

@@ -155,7 +155,7 @@ mod tests {
             tail in prop::collection::vec(prop_oneof![Just(0xff_u8), any::<u8>()], 0..12),
             rest: Vec<u8>,
         ) {
-            let prefix = [&[b'g'][..], &tail].concat();
+            let prefix = [&b"g"[..], &tail].concat();
             let after = after_prefix(&prefix);
             prop_assert!([&prefix[..], &rest].concat() < after);
             prop_assert!(!after.starts_with(&prefix));

@@ -208,8 +208,7 @@ impl<'a> Merging<'a> {
         // Combine the changes of that key, and pass it in each run that has it.
         let (first, key) = found;
         let (mut value, mut kind, mut has_ended) = (&[][..], None, false);
-        for index in first..=last {
-            let part = &mut self.parts[index];
+        for (index, part) in (first..).zip(&mut self.parts[first..=last]) {
             let (run, slot) = (part.0, head(part));
             if index == first || index == last || run.key(slot) == key {
                 (value, kind) = (run.value(slot), Kind::then(kind, slot.kind));

@@ -1,5 +1,6 @@
 //! Tests the state that survives a restart, and the directory lock.
 
+use std::assert_matches;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
@@ -53,7 +54,7 @@ fn one_directory_has_one_owner() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(dir.path(), options()).unwrap();
     let error = Store::open(dir.path(), options()).unwrap_err();
-    assert!(matches!(error, StoreError::InUse { pid: Some(_), .. }), "{error}");
+    assert_matches!(error, StoreError::InUse { pid: Some(_), .. }, "{error}");
     drop(store);
     Store::open(dir.path(), options()).unwrap();
 }
@@ -98,8 +99,8 @@ fn a_removed_group_is_gone() {
     let pinned = fixture.log.view();
     fixture.store.remove_group(GROUP).unwrap();
     assert_eq!(fixture.store.groups().unwrap(), []);
-    assert!(matches!(fixture.store.load(GROUP), Err(StoreError::UnknownGroup { .. })));
-    assert!(matches!(fixture.seal(), Err(StoreError::Removed { .. })));
+    assert_matches!(fixture.store.load(GROUP), Err(StoreError::UnknownGroup { .. }));
+    assert_matches!(fixture.seal(), Err(StoreError::Removed { .. }));
     assert!(pinned.segments[0].path.exists(), "a reader still has it");
     let path = pinned.segments[0].path.clone();
     drop(pinned);
@@ -122,7 +123,7 @@ fn a_replica_that_comes_back_remembers_its_vote() {
     for is_reopened in [false, true, false] {
         store.remove_group(GroupId(0)).unwrap();
         assert_eq!(store.groups().unwrap(), []);
-        assert!(matches!(store.load(GroupId(0)), Err(StoreError::UnknownGroup { .. })));
+        assert_matches!(store.load(GroupId(0)), Err(StoreError::UnknownGroup { .. }));
         if is_reopened {
             drop(store);
             store = Store::open(dir.path(), options()).unwrap();
@@ -324,5 +325,5 @@ fn done_runs_in_the_order_of_submission() {
         held: effects.held,
         done: Box::new(|_, _| panic!("nothing was written")),
     };
-    assert!(matches!(writer.submit(task), Err(SubmitError::Stopped)));
+    assert_matches!(writer.submit(task), Err(SubmitError::Stopped));
 }

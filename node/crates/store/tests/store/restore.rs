@@ -1,5 +1,6 @@
 //! Tests restoring a data directory from backup files.
 
+use std::assert_matches;
 use std::io::Read;
 
 use alluvium_core::ids::NodeId;
@@ -64,7 +65,7 @@ fn a_restored_partition_continues_from_the_backup() {
     fixture.wait_idle();
     fixture.check();
     let error = Restoring::begin(&dir, options()).unwrap_err();
-    assert!(matches!(error, StoreError::NotEmpty { .. }), "{error}");
+    assert_matches!(error, StoreError::NotEmpty { .. }, "{error}");
 }
 
 #[test]
@@ -76,12 +77,12 @@ fn an_interrupted_restore_is_unusable_and_can_be_rerun() {
     let dir = scratch.path().join("new");
     let restoring = Restoring::begin(&dir, options()).unwrap();
     let error = Restoring::begin(&dir, options()).unwrap_err();
-    assert!(matches!(error, StoreError::InUse { .. }), "{error}");
+    assert_matches!(error, StoreError::InUse { .. }, "{error}");
     restore(&restoring, &snapshot, &files).unwrap();
     drop(restoring);
     let store = Store::open(&dir, options()).unwrap();
     let error = store.identity().unwrap_err();
-    assert!(matches!(error, StoreError::Unfinished { .. }), "{error}");
+    assert_matches!(error, StoreError::Unfinished { .. }, "{error}");
     drop(store);
     let restoring = Restoring::begin(&dir, options()).unwrap();
     restore(&restoring, &snapshot, &files).unwrap();
@@ -105,6 +106,6 @@ fn rejects_a_corrupt_file() {
         let dir = scratch.path().join(format!("new-{index}"));
         let restoring = Restoring::begin(&dir, options()).unwrap();
         let error = restore(&restoring, &snapshot, &files).unwrap_err();
-        assert!(matches!(error, StoreError::Staging { .. }), "{error}");
+        assert_matches!(error, StoreError::Staging { .. }, "{error}");
     }
 }

@@ -1,5 +1,6 @@
 //! Tests installing staged snapshots, interleaved with merges, seals and crashes.
 
+use std::assert_matches;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::fs::FileExt;
@@ -42,8 +43,8 @@ fn reuses_local_segments() {
     install(&behind.store, &snapshot.checkpoint);
     // Between the install and its publication, no operation may touch the segments.
     let error = behind.seal().unwrap_err();
-    assert!(matches!(error, StoreError::Replaced { .. }), "{error}");
-    assert!(matches!(behind.store.snapshot(GROUP), Err(StoreError::Replaced { .. })));
+    assert_matches!(error, StoreError::Replaced { .. }, "{error}");
+    assert_matches!(behind.store.snapshot(GROUP), Err(StoreError::Replaced { .. }));
     behind.retain(1_255);
     behind.store.segment_writer().merge(&behind.log);
     behind.wait_idle();
@@ -103,7 +104,7 @@ fn an_install_aborts_a_running_seal() {
         resume.send(()).unwrap();
         let (result, behind) = seal.join().unwrap();
         let error = result.unwrap_err();
-        assert!(matches!(error, StoreError::Replaced { .. }), "{error}");
+        assert_matches!(error, StoreError::Replaced { .. }, "{error}");
         drop(behind);
     });
     check_log(&store, &log, Offset(300));
@@ -189,7 +190,7 @@ fn two_snapshots_in_a_row_end_with_the_second() {
     install(&follower.store, &second.checkpoint);
     follower.log.install(&staged_first).unwrap();
     assert_eq!(follower.log.view().end.0, 200);
-    assert!(matches!(follower.store.snapshot(GROUP), Err(StoreError::Replaced { .. })));
+    assert_matches!(follower.store.snapshot(GROUP), Err(StoreError::Replaced { .. }));
     follower.log.install(&staged_second).unwrap();
     drop((staged_first, staged_second));
     check_log(&follower.store, &follower.log, Offset(270));

@@ -1,5 +1,6 @@
 //! Tests sending and staging snapshots.
 
+use std::assert_matches;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -123,9 +124,9 @@ fn there_is_no_snapshot_before_the_first_checkpoint() {
     let mut fixture = Fixture::open(dir.path(), options()).unwrap();
     fixture.append(10);
     let error = fixture.store.snapshot(GROUP).unwrap_err();
-    assert!(matches!(error, StoreError::NoCheckpoint { group: GROUP }), "{error}");
+    assert_matches!(error, StoreError::NoCheckpoint { group: GROUP }, "{error}");
     let error = fixture.store.snapshot(GroupId(99)).unwrap_err();
-    assert!(matches!(error, StoreError::UnknownGroup { .. }), "{error}");
+    assert_matches!(error, StoreError::UnknownGroup { .. }, "{error}");
 }
 
 #[test]
@@ -329,7 +330,7 @@ fn rejects_an_inconsistent_offer() {
     refused(&|offer| offer.segments[1].file_bytes += 1, "does not match its manifest row");
     refused(&|offer| offer.segments[1].row = offer.segments[1].row.slice(1..), "the row of");
     let error = follower.store.stage(GroupId(99), offer.clone()).unwrap_err();
-    assert!(matches!(error, StoreError::UnknownGroup { .. }), "{error}");
+    assert_matches!(error, StoreError::UnknownGroup { .. }, "{error}");
     assert_eq!(segment_files(&follower.store), Vec::<PathBuf>::new());
 }
 

@@ -1,5 +1,6 @@
 //! Tests a partition whose events were stored under different versions of their stream's schema.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use alluvium_core::ids::Offset;
@@ -117,7 +118,7 @@ fn events_newer_than_the_catalog_are_read_but_not_sealed() {
     assert_eq!(words.column(0), &cast(rows(0..10).column(2), &DataType::Utf8View).unwrap());
     let dropped = read(&fixture, "ratio").unwrap_err().to_string();
     assert!(dropped.contains("\"ratio\" was dropped"), "{dropped}");
-    assert!(matches!(fixture.seal(), Err(StoreError::Rows { .. })));
+    assert_matches!(fixture.seal(), Err(StoreError::Rows { .. }));
 
     fixture.log.alter(Arc::clone(&versions[5]), layout(&versions[5]));
     fixture.seal().unwrap();

@@ -122,7 +122,7 @@ impl Registers {
                 // Adjacent registers often have the same rank. Four histograms avoid a dependency
                 // chain on one counter.
                 let mut beside = [[0_u32; RANK_MAX as usize + 1]; 4];
-                for four in ranks.chunks_exact(4) {
+                for four in ranks.as_chunks::<4>().0 {
                     for (counts, rank) in beside.iter_mut().zip(four) {
                         counts[usize::from(*rank)] += 1;
                     }
@@ -259,7 +259,7 @@ impl<I: Item> Kernel for ApproxDistinct<I> {
                 }
             }
             Registers::Array(ranks) => {
-                for four in ranks.chunks_exact(4) {
+                for four in ranks.as_chunks::<4>().0 {
                     let bits = four.iter().rev().fold(0, |bits, rank| bits << 6 | u32::from(*rank));
                     out.extend_from_slice(&bits.to_le_bytes()[..3]);
                 }
@@ -288,7 +288,8 @@ impl<I: Item> Kernel for ApproxDistinct<I> {
             }
             return Ok(());
         }
-        for (place, three) in bytes.bytes(REGISTERS / 4 * 3)?.chunks_exact(3).enumerate() {
+        let (packed, _) = bytes.bytes(REGISTERS / 4 * 3)?.as_chunks::<3>();
+        for (place, three) in packed.iter().enumerate() {
             let bits = u32::from_le_bytes([three[0], three[1], three[2], 0]);
             for part in 0..4 {
                 let rank = (bits >> (6 * part)) as u8 & 0x3F;

@@ -173,7 +173,7 @@ fn ordinals(values: &ArrayRef) -> Result<Vec<Option<u64>>, ArrowError> {
 impl Span {
     /// Returns the number of bits of the width.
     pub fn class(self) -> u8 {
-        (u64::BITS - self.high.saturating_sub(self.low).leading_zeros()) as u8
+        self.high.saturating_sub(self.low).bit_width() as u8
     }
 
     pub fn overlaps(self, other: Span) -> bool {

@@ -151,8 +151,8 @@ impl Output {
             writer.u64(if first == 0 { token_before } else { token });
             writer.u64(token);
             writer.count(last + 1 - first);
-            for row in first..=last {
-                writer.i64(changes.weights[row]);
+            for (row, weight) in (first..).zip(&changes.weights[first..=last]) {
+                writer.i64(*weight);
                 writer.bytes(encoded.get(row));
             }
             entries.push(writer.finish().into());

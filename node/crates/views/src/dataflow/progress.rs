@@ -289,7 +289,8 @@ impl Progress {
                     .insert(node.map_err(|_| Malformed::inconsistent("no such node"))?);
             }
             let has_time = reader.flag()?;
-            progress.time = Some(Time(reader.i64()?)).filter(|_| has_time);
+            let time = Time(reader.i64()?);
+            progress.time = has_time.then_some(time);
         }
         if 4 <= version {
             progress.marks = Marks::decode(&mut reader)?;

@@ -392,11 +392,10 @@ impl ViewState {
             let last = self.resident.last(slot);
             let is_gone = self.layout.is_dropped(key, last, arrival.cutoff);
             if start <= arrival.time {
-                near.before =
-                    Some(slot).filter(|_| !is_gone && arrival.time.saturating_sub(last) < gap);
+                near.before = (!is_gone && arrival.time.saturating_sub(last) < gap).then_some(slot);
                 break;
             }
-            near.after = Some(slot).filter(|_| !is_gone);
+            near.after = (!is_gone).then_some(slot);
         }
         Ok(near)
     }

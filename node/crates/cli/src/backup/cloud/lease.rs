@@ -130,6 +130,8 @@ fn version(object: &ObjectMeta) -> UpdateVersion {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use object_store::memory::InMemory;
 
     use super::*;
@@ -144,13 +146,13 @@ mod tests {
         let (ann, bob) = (object(&store, "ann"), object(&store, "bob"));
         ann.write(PutMode::Create).await.unwrap();
         let error = bob.write(PutMode::Create).await.unwrap_err();
-        assert!(matches!(error, Error::AlreadyExists { .. }), "{error}");
+        assert_matches!(error, Error::AlreadyExists { .. }, "{error}");
         let seen = ann.own_version().await.unwrap().unwrap();
         assert!(bob.own_version().await.unwrap().is_none());
         // The holder renews in time.
         ann.write(PutMode::Update(seen.clone())).await.unwrap();
         let error = bob.write(PutMode::Update(seen)).await.unwrap_err();
-        assert!(matches!(error, Error::Precondition { .. }), "{error}");
+        assert_matches!(error, Error::Precondition { .. }, "{error}");
         // The holder stops renewing.
         let seen = ann.own_version().await.unwrap().unwrap();
         bob.write(PutMode::Update(seen.clone())).await.unwrap();
@@ -193,7 +195,7 @@ mod tests {
             let lease = Lease::take(store.clone(), path.clone()).await.unwrap().unwrap();
             assert!(lease.is_held().await.unwrap());
             lease.release().await;
-            assert!(matches!(store.head(&path).await, Err(Error::NotFound { .. })));
+            assert_matches!(store.head(&path).await, Err(Error::NotFound { .. }));
         }
     }
 }

@@ -7,7 +7,6 @@ mod cluster;
 mod files;
 mod site;
 
-use std::convert::Infallible;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,7 +89,7 @@ async fn until_redundant(site: &Site) {
 }
 
 /// Generates a second of events every second.
-async fn feed(site: &Site) -> Infallible {
+async fn feed(site: &Site) -> ! {
     let script = site.files.feed.replace(":seconds", "1");
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
     seconds.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -1,5 +1,6 @@
 //! A model cluster in which moves take a round or two and all other events come from the test.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -99,7 +100,7 @@ impl Cluster {
 
     pub fn create(&mut self, partitions: u32, replicas: u32) {
         let created = self.create_surviving(partitions, replicas, Survive::Node);
-        assert!(matches!(created, MetaOutcome::StreamCreated(_)));
+        assert_matches!(created, MetaOutcome::StreamCreated(_));
     }
 
     pub fn create_surviving(

@@ -5,6 +5,8 @@
 mod checks;
 mod cluster;
 
+use std::assert_matches;
+
 use alluvium_core::ids::NodeId;
 use alluvium_core::meta::{Locality, MemberState, MetaCommand, MetaOutcome};
 use alluvium_core::stream::Survive;
@@ -198,7 +200,7 @@ proptest! {
                     assert_eq!(lacking(&cluster, group, &placement.replicas), 0, "{placement:?}");
                 }
             } else {
-                assert!(matches!(created, MetaOutcome::GoalUnsatisfiable { .. }), "{created:?}");
+                assert_matches!(created, MetaOutcome::GoalUnsatisfiable { .. });
                 assert_ne!(survive, Survive::Node);
             }
         }
@@ -225,7 +227,7 @@ proptest! {
 fn the_only_node_of_a_site_leaves_once_another_joins() {
     let zone = |name: &str| vec![("zone".to_owned(), name.to_owned())];
     let mut cluster = Cluster::of(&[zone("a"), zone("a"), zone("b")]);
-    assert!(matches!(cluster.create_surviving(2, 3, Survive::Zone), MetaOutcome::StreamCreated(_)));
+    assert_matches!(cluster.create_surviving(2, 3, Survive::Zone), MetaOutcome::StreamCreated(_));
     cluster.join(zone("a"));
     cluster.settle();
     cluster.set_state(3, MemberState::Leaving);
@@ -246,7 +248,7 @@ fn two_replicas_go_at_once_where_one_alone_cannot() {
         ["region", "zone"].map(str::to_owned).into_iter().zip(values).collect()
     };
     let mut cluster = Cluster::of(&[at(&["b"]), at(&[]), at(&["c", "a"]), at(&["c", "b"])]);
-    assert!(matches!(cluster.create_surviving(3, 4, Survive::Zone), MetaOutcome::StreamCreated(_)));
+    assert_matches!(cluster.create_surviving(3, 4, Survive::Zone), MetaOutcome::StreamCreated(_));
     cluster.create(3, 1);
     cluster.join(at(&["a"]));
     for _ in 0..3 {
@@ -270,9 +272,9 @@ fn replicas_stay_within_their_locality() {
     let places = [at("b", "a"), at("a", "a"), at("a", "b"), at("a", "c"), at("b", "b")];
     let mut cluster = Cluster::of(&places);
     let refused = cluster.create_within(1, 3, Survive::Node, cloud("c"));
-    assert!(matches!(refused, MetaOutcome::GoalUnsatisfiable { .. }), "{refused:?}");
+    assert_matches!(refused, MetaOutcome::GoalUnsatisfiable { .. });
     let refused = cluster.create_within(1, 3, Survive::Zone, cloud("b"));
-    assert!(matches!(refused, MetaOutcome::GoalUnsatisfiable { .. }), "two nodes: {refused:?}");
+    assert_matches!(refused, MetaOutcome::GoalUnsatisfiable { .. }, "two nodes: {refused:?}");
     let created = cluster.create_within(2, 3, Survive::Zone, cloud("a"));
     let MetaOutcome::StreamCreated(stream) = created else { panic!("{created:?}") };
     cluster.create(3, 3);

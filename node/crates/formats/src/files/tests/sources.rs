@@ -1,5 +1,6 @@
 //! Tests of encodings, compression, pipes, limits and options.
 
+use std::assert_matches;
 use std::io::{self, Read};
 
 use super::*;
@@ -64,7 +65,7 @@ fn bytes_in_memory_unpack_up_to_their_limit() {
         load(Source::Bytes { name, bytes, unpacked_bytes_max }, &id_name(), &options(""), 10)
     };
     assert_eq!(limited(408).unwrap().rows.len(), 100);
-    assert!(matches!(limited(407), Err(FileError::TooLarge { bytes_max: 407, .. })));
+    assert_matches!(limited(407), Err(FileError::TooLarge { bytes_max: 407, .. }));
 }
 
 #[test]

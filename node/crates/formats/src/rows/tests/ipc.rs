@@ -1,5 +1,6 @@
 //! Tests of decoding Arrow IPC.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use alluvium_core::schema::{ColumnType, StreamSchema};
@@ -264,7 +265,7 @@ fn a_stream_without_rows_is_a_batch() {
 
     for bytes in [&b""[..], b"hello world", &[0xff; 64], &[0; 64]] {
         let refused = decode_ipc(&schema, &log_of(&schema), Bytes::copy_from_slice(bytes));
-        assert!(matches!(refused, Err(InvalidRows::Malformed { .. })), "{bytes:?}: {refused:?}");
+        assert_matches!(refused, Err(InvalidRows::Malformed { .. }), "{bytes:?}: {refused:?}");
     }
 }
 
@@ -326,5 +327,5 @@ fn a_partial_dictionary_key_is_rejected_before_decoding() {
         whole.windows(8).rposition(|window| window == declared).expect("the length of the keys");
     let mut cut = whole.to_vec();
     cut[at] = 21;
-    assert!(matches!(check_messages(&cut), Err(InvalidRows::Malformed { .. })));
+    assert_matches!(check_messages(&cut), Err(InvalidRows::Malformed { .. }));
 }

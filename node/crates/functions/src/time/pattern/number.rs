@@ -83,7 +83,7 @@ impl NumberPattern {
         let unsigned = number.trim_start_matches('-');
         let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
         let mut fraction = fraction.bytes().chain(std::iter::repeat(b'0'));
-        let mut all: Vec<u8> = [b'0'].into_iter().chain(whole.bytes()).collect();
+        let mut all: Vec<u8> = std::iter::once(b'0').chain(whole.bytes()).collect();
         all.extend(fraction.by_ref().take(self.fraction_digits));
         if fraction.next() >= Some(b'5') {
             let last = all.iter().rposition(|digit| *digit != b'9').unwrap_or(0);

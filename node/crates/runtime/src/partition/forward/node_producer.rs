@@ -189,6 +189,8 @@ pub(super) fn outcome(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use alluvium_core::ids::{Index, Offset};
     use alluvium_core::partition::{
         Append, Command, NO_EPOCH, Outcome, PRODUCER_IDLE_MAX, Partition,
@@ -264,10 +266,10 @@ mod tests {
         own.end();
         let (before, now) = log.begin(&mut own);
         let fate = |part: &Part| outcome(&part.producer.unwrap(), &before, &now);
-        assert!(matches!(fate(&parts[1]), Some(Ok(found)) if found == appended(1)));
+        assert_matches!(fate(&parts[1]), Some(Ok(found)) if found == appended(1));
         assert!(fate(&parts[2]).is_none());
         let late = log.append(parts[2]).unwrap();
-        assert!(matches!(late, PartOutcome::Fenced { .. }), "{late:?}");
+        assert_matches!(late, PartOutcome::Fenced { .. });
         assert_eq!(log.append(stamped(&mut own)).unwrap(), appended(2));
     }
 
@@ -297,7 +299,7 @@ mod tests {
         assert!(own.answered(&mut next, &mut answer) && own.needs_epoch(&next), "{answer:?}");
         let (before, now) = log.begin(&mut own);
         let fate = outcome(&sent.producer.unwrap(), &before, &now);
-        assert!(matches!(fate, Some(Err(AppendError::Lost))), "{fate:?}");
+        assert_matches!(fate, Some(Err(AppendError::Lost)));
         own.stamp(&mut next);
         assert_eq!(log.append(next).unwrap(), appended(1));
     }

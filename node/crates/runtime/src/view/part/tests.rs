@@ -1,6 +1,7 @@
 //! Tests that checkpoints of a discarded state are not written, that quarantined events are visible
 //! before they are stored, and that views are read at one offset.
 
+use std::assert_matches;
 use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
@@ -200,7 +201,7 @@ fn a_stopped_view_is_not_read_as_empty() {
     part.stop();
     store.views().remove_partition(PLACE).unwrap();
     let read = part.read(&Keys::All, &mut Merge::new(definition()).unwrap());
-    assert!(matches!(read, Err(ViewReadError::Stopped { .. })));
+    assert_matches!(read, Err(ViewReadError::Stopped { .. }));
     let audited = part.audit(&mut Merge::new(definition()).unwrap());
-    assert!(matches!(audited, Err(ViewReadError::Stopped { .. })));
+    assert_matches!(audited, Err(ViewReadError::Stopped { .. }));
 }

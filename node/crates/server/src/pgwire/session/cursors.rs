@@ -94,7 +94,7 @@ impl Session {
         let timeout = self.settings.current.statement_timeout;
         open.deadline = timeout.map(|timeout| (Stopwatch::start(), timeout));
         self.rows(open, None, skipped).await?;
-        let columns = Some(&columns).filter(|_| fetch.returns_rows);
+        let columns = fetch.returns_rows.then_some(&columns);
         let max_rows = if fetch.returns_rows { wanted.min(max_rows) } else { wanted };
         let count = self.rows(open, columns, max_rows).await?;
         open.deadline = None;

@@ -3,7 +3,6 @@
 //! It can therefore be run directly, in `COPY … TO STDOUT` or behind a cursor. The last column,
 //! `_frontier`, is set in the last row of each batch of changes.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use alluvium_formats::sql::subscribe::{self, Start};
@@ -170,7 +169,7 @@ async fn forward(
     messages: &mut Messages,
     schema: &SchemaRef,
     rows: &mpsc::Sender<Result<RecordBatch, StatementError>>,
-) -> Result<Infallible, SqlError> {
+) -> Result<!, SqlError> {
     loop {
         let SubscriptionMessage::Changes { batch, frontier, view } = next(messages).await? else {
             continue;

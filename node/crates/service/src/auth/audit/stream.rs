@@ -182,6 +182,8 @@ fn is_transient(error: &AppendError) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[tokio::test]
@@ -196,7 +198,7 @@ mod tests {
         let mut taken = Vec::new();
         let count = recorder.waiting.recv_many(&mut taken, QUEUE_CAPACITY).await;
         assert_eq!(count, QUEUE_CAPACITY / 2 + 1);
-        assert!(matches!(&taken[count - 1], Queued::Event(event) if event == "done"));
+        assert_matches!(&taken[count - 1], Queued::Event(event) if event == "done");
         // Waiting on a stopped recorder returns immediately.
         drop(recorder);
         queue.settle().await;

@@ -1,5 +1,6 @@
 //! Tests of the error bounds of sketches and of large distinct sets.
 
+use std::assert_matches;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -68,7 +69,7 @@ fn states_of_sketches_are_values() {
     assert_eq!(&joined.finish(&[0]).unwrap(), &whole.finish(&[0]).unwrap());
     let other = call(Aggregate::Count, false, &[]);
     let error = states(&values, 1).merge(0, &mut encoded(&*states(&other, 1), 1)[0].as_slice());
-    assert!(matches!(error, Err(StateError::Malformed { .. })), "{error:?}");
+    assert_matches!(error, Err(StateError::Malformed { .. }));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Example-based tests of view maintenance.
 
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -69,7 +70,7 @@ fn a_parked_view_has_folded_all_earlier_events() {
     assert_eq!(read(&state, &stored, &Keys::All).len(), 2);
     // It stops again at the same event.
     let again = state.fold(Offset(102), &batch(&events[2..]), &stored).unwrap_err();
-    assert!(matches!(again, FoldError::Poisoned { offset: Offset(102), .. }));
+    assert_matches!(again, FoldError::Poisoned { offset: Offset(102), .. });
 }
 
 #[test]
@@ -80,7 +81,7 @@ fn a_view_parks_before_an_event_that_exceeds_a_size_limit() {
     let events: Vec<Event> =
         [1, 2, 3, 4].into_iter().flat_map(|v| [event("a", v, v), event("b", v, v)]).collect();
     let error = state.fold(START, &batch(&events), &stored).unwrap_err();
-    assert!(matches!(error, FoldError::Poisoned { offset: Offset(106), .. }), "{error}");
+    assert_matches!(error, FoldError::Poisoned { offset: Offset(106), .. }, "{error}");
     let result_rows = read(&state, &stored, &Keys::All);
     assert!(result_rows.iter().all(|(.., [all, _])| all == "1,2,3"), "{result_rows:?}");
 }
@@ -238,8 +239,8 @@ fn a_damaged_group_breaks_the_state_until_it_is_opened_again() {
     let mut state = open(&definition, stored.row.as_deref());
     let next = state.progress().next;
     let rows = batch(&[event("a", 2, 2)]);
-    assert!(matches!(state.fold(next, &rows, &stored), Err(FoldError::Damaged { .. })));
-    assert!(matches!(state.fold(next, &rows, &whole), Err(FoldError::Broken)));
+    assert_matches!(state.fold(next, &rows, &stored), Err(FoldError::Damaged { .. }));
+    assert_matches!(state.fold(next, &rows, &whole), Err(FoldError::Broken));
     let mut state = open(&definition, whole.row.as_deref());
     fold(&mut state, &whole, &[event("a", 2, 2)]);
     assert_eq!(read(&state, &whole, &Keys::All)[0].3[0], "1,2");

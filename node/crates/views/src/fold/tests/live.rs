@@ -1,5 +1,6 @@
 //! Runs random cases and compares them with a replay and with the oracle.
 
+use std::assert_matches;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -328,5 +329,5 @@ fn a_broken_live_path_is_noticed() {
         run(seed, Some(Fault::ForgetStored));
         Ok(())
     });
-    assert!(matches!(result, Err(TestError::Fail(..))), "a view that forgets groups passed");
+    assert_matches!(result, Err(TestError::Fail(..)), "a view that forgets groups passed");
 }

@@ -1,5 +1,6 @@
 //! The queues of subscribers.
 
+use std::assert_matches;
 use std::sync::Arc;
 
 use alluvium_dataflow::copies::Dataflows;
@@ -85,12 +86,12 @@ fn the_slowest_subscriber_of_any_copy_is_cut_off_when_the_budget_is_used_up() {
     (0..12).for_each(|_| idle.send(|| update.clone()));
     for _ in 0..100 {
         busy.send(|| update.clone());
-        assert!(matches!(quick.next().now_or_never(), Some(Some(Update::Rows(_)))));
+        assert_matches!(quick.next().now_or_never(), Some(Some(Update::Rows(_))));
     }
-    assert!(matches!(slow.next().now_or_never(), Some(Some(Update::Overflow))));
+    assert_matches!(slow.next().now_or_never(), Some(Some(Update::Overflow)));
     assert_eq!(backlog.bytes(), 0);
     drop(busy);
-    assert!(matches!(quick.next().now_or_never(), Some(None)));
+    assert_matches!(quick.next().now_or_never(), Some(None));
 }
 
 #[test]
@@ -118,5 +119,5 @@ fn dropped_rows_keep_their_wire_form() {
     let bytes = encode_update(&Update::Dropped(changes));
     assert_eq!(bytes[..13], [5, 1, 0, 0, 0, 254, 255, 255, 255, 255, 255, 255, 255]);
     let decoded = decode_update(&bytes, rows.schema_ref()).unwrap();
-    assert!(matches!(decoded, Update::Dropped(changes) if changes.rows == rows));
+    assert_matches!(decoded, Update::Dropped(changes) if changes.rows == rows);
 }

@@ -4,7 +4,6 @@
 //! each inspection, and is current as of the last end that it has reached.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use alluvium_base::clock;
@@ -59,7 +58,7 @@ impl Lag {
 }
 
 /// Reports the lag, also while the source itself is waiting for an answer.
-pub(super) async fn watch(task: &Task, lag: &Mutex<Lag>) -> Infallible {
+pub(super) async fn watch(task: &Task, lag: &Mutex<Lag>) -> ! {
     loop {
         tokio::time::sleep(WATCH_INTERVAL).await;
         let behind_since = lag.lock().behind_since(clock::now());
