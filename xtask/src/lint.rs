@@ -50,7 +50,7 @@ pub fn run(root: &Path, args: &[String]) -> Result<()> {
         }
         println!("{}: checking {} file(s)", linter.name(), batches.values().flatten().count());
         for batch in batches.values() {
-            if let Err(error) = process::run(linter.command(root, &dir).args(batch)) {
+            if let Err(error) = process::run(linter.command(root, &dir)?.args(batch)) {
                 eprintln!("{error:#}");
                 failed.push(linter.name());
             }
@@ -109,7 +109,7 @@ impl Linter {
     }
 
     /// Returns the command that runs the linter installed in `dir`, without the files to check.
-    fn command(self, root: &Path, dir: &Path) -> Command {
+    fn command(self, root: &Path, dir: &Path) -> Result<Command> {
         let (program, args, config) = match self {
             Linter::Ruff => ("ruff", "check --quiet --no-cache --config", root.join("ruff.toml")),
             Linter::Mypy => ("mypy", "--cache-dir=/dev/null --config-file", root.join("mypy.ini")),
@@ -121,7 +121,10 @@ impl Linter {
         };
         let mut command = Command::new(dir.join(program));
         command.args(args.split(' ')).arg(config).current_dir(root);
-        command
+        if self == Linter::Eslint {
+            command.env("PATH", npm::search_path(root)?);
+        }
+        Ok(command)
     }
 
     /// Fails unless the linter rejects a faulty file for the expected reason.
@@ -134,7 +137,7 @@ impl Linter {
         let name = self.name();
         let scratch = Scratch::new("lint")?;
         fs::write(scratch.path().join(file), code).with_context(|| format!("write {file}"))?;
-        let output = self.command(root, dir).current_dir(scratch.path()).arg(file).output();
+        let output = self.command(root, dir)?.current_dir(scratch.path()).arg(file).output();
         let output = output.with_context(|| format!("start {name}"))?;
         let printed =
             String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();

@@ -28,13 +28,13 @@ pub const DENY: Tool =
 
 /// Checks spelling.
 pub const TYPOS: Tool =
-    Tool { binary: "typos", crate_name: "typos-cli", version: "1.47.0", on_pypi: true };
+    Tool { binary: "typos", crate_name: "typos-cli", version: "1.52.0", on_pypi: true };
 
 /// Embeds the list of dependencies in a binary.
 pub const AUDITABLE: Tool = Tool {
     binary: "cargo-auditable",
     crate_name: "cargo-auditable",
-    version: "0.7.7",
+    version: "0.7.8",
     on_pypi: false,
 };
 
@@ -69,12 +69,23 @@ impl Tool {
 
 /// Installs the S3 server against which the end-to-end tests run, unless it is cached.
 pub fn ensure_seaweedfs(root: &Path) -> Result<()> {
-    const VERSION: &str = "4.18";
-    let dir = repository::cache_dir()?.join(format!("tools/seaweedfs-{VERSION}"));
-    if dir.join("bin/weed").is_file() {
-        return Ok(());
+    ensure_conda_package(root, "seaweedfs", "4.18", "weed").map(drop)
+}
+
+/// Installs a package of conda-forge unless its `program` is cached, and returns its `bin`
+/// directory.
+pub fn ensure_conda_package(
+    root: &Path,
+    name: &str,
+    version: &str,
+    program: &str,
+) -> Result<PathBuf> {
+    let dir = repository::cache_dir()?.join(format!("tools/{name}-{version}"));
+    let bin = dir.join("bin");
+    if !bin.join(program).is_file() {
+        install_from_conda(root, &dir, &format!("{name}={version}"))?;
     }
-    install_from_conda(root, &dir, &format!("seaweedfs={VERSION}"))
+    Ok(bin)
 }
 
 fn install_from_conda(root: &Path, dir: &Path, package: &str) -> Result<()> {

@@ -45,6 +45,7 @@ fn compile(root: &Path) -> Result<BTreeMap<OsString, Vec<u8>>> {
     let scratch = Scratch::new("typescript")?;
     let output = scratch.path().join("dist");
     let mut tsc = Command::new(linters.join("node_modules/.bin/tsc"));
+    tsc.env("PATH", npm::search_path(root)?);
     process::run(tsc.current_dir(root).args(["--project", PACKAGE_DIR, "--outDir"]).arg(&output))?;
     read_files(&output)
 }

@@ -88,7 +88,5 @@ export class Producer<R extends object = Row> {
 
 /** Returns a name of the form whose state the cluster deletes once it is idle. */
 function anonymousName(): string {
-  // Node 18 has no global `crypto`.
-  const bytes = Uint8Array.from({ length: 8 }, () => 256 * Math.random());
-  return `ingest-${hex(globalThis.crypto?.getRandomValues(bytes) ?? bytes)}`;
+  return `ingest-${hex(crypto.getRandomValues(new Uint8Array(8)))}`;
 }

@@ -47,7 +47,6 @@ impl Prerequisite {
             Prerequisite::Compilers => ensure_build()?,
             Prerequisite::Linters => {
                 ensure_python()?;
-                system::ensure_npm()?;
                 lint::install(root)?;
             }
             Prerequisite::Typos => {

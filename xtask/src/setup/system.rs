@@ -71,11 +71,6 @@ pub fn ensure_python() -> Result<()> {
     install(&missing(&[(has_venv, "python3-venv ca-certificates")]))
 }
 
-/// Installs Node.js and npm.
-pub fn ensure_npm() -> Result<()> {
-    install(&missing(&[(has_program("npm"), "npm")]))
-}
-
 /// Installs the programs that check `deploy/`, `terraform/` and `ansible/`.
 pub fn try_deploy_checks() {
     let packages = [(has_program("shellcheck"), "shellcheck"), (has_program("curl"), "curl")];
@@ -129,7 +124,6 @@ pub fn try_clients() {
         (has_program("strace"), "strace"),
         (has_program("javac"), "default-jdk-headless"),
         (Path::new("/usr/share/java/postgresql.jar").is_file(), "libpostgresql-jdbc-java"),
-        (has_program("npm"), "npm"),
         (succeeds("ruby", &["-ractive_record", "-rpg", "-e1"]), "ruby ruby-activerecord ruby-pg"),
         (has_program("go"), "golang-go"),
         (has_go_library("jackc/pgx/v4"), "golang-github-jackc-pgx-v4-dev"),

@@ -10,7 +10,7 @@ use super::pool::{IDLE, Job, Pool};
 use super::report::Report;
 use super::times::Times;
 use crate::cargo::{self, TestBinary};
-use crate::{process, repository};
+use crate::{npm, process, repository};
 
 /// The package whose tests start real nodes.
 pub const PACKAGE: &str = "cluster-e2e";
@@ -53,6 +53,8 @@ pub fn run(
     options: &Options,
     report: &mut Report,
 ) -> Result<()> {
+    // Without Node.js, the set-up has warned, and the tests that need it are skipped.
+    let path = npm::search_path(root).ok();
     let mut jobs = Vec::new();
     for binary in binaries {
         let list = process::stdout(binary.command().arg("--list"))?;
@@ -62,6 +64,7 @@ pub fn run(
             let mut command = binary.command();
             command.args(["--exact", name, "--nocapture", "--test-threads=2"]);
             command.envs(options.full.then_some(("E2E_FULL", "1")));
+            command.envs(path.as_ref().map(|path| ("PATH", path)));
             jobs.push(Job { name: name.to_owned(), command, load: ORDINARY });
         }
     }
