@@ -68,6 +68,12 @@ impl Resolver {
     /// Returns `HOST:PORT` for each SRV record of `name`, trying it as given and then in each
     /// search domain.
     pub async fn services(&self, name: &str) -> anyhow::Result<Vec<String>> {
+        // DNS allows any byte, so a typing error would only find no records.
+        let is_usual = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+        ensure!(
+            name.bytes().all(is_usual),
+            "\"{name}\" is not a name; use letters, digits, hyphens, underscores and dots"
+        );
         let mut names = vec![name.to_owned()];
         if !name.ends_with('.') {
             names.extend(self.domains.iter().map(|domain| format!("{name}.{domain}")));

@@ -111,13 +111,18 @@ fn params(common_name: &str, days: i64) -> CertificateParams {
     params
 }
 
+/// Generates a P-256 key, which is the only kind that a join token server certifies.
+pub(super) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
+
 /// Creates a self-signed CA.
 pub fn make_authority(purpose: &str) -> Result<CertificateAndKey, AuthorityError> {
     let name = format!("Alluvium {purpose} {:016x}", clock::random_id());
     let mut params = params(&name, AUTHORITY_DAYS);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     let certificate = params.self_signed(&key)?.pem();
     Ok(CertificateAndKey { certificate, key: key.serialize_pem() })
 }
@@ -130,7 +135,7 @@ pub fn fingerprint(certificate: &str) -> Option<[u8; 32]> {
 
 /// Generates a key pair. Returns the private key as PEM and the raw public key.
 pub fn make_key() -> Result<(String, Vec<u8>), AuthorityError> {
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     Ok((key.serialize_pem(), key.public_key_raw().to_vec()))
 }
 
@@ -219,7 +224,7 @@ impl Authority {
         let mut params = params("inviter", 1);
         params.subject_alt_names.push(SanType::URI(text(JOIN_SERVER_URI)?));
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let certificate = self.certify(params, &key)?;
         let chain = vec![certificate.der().clone(), self.der.clone()];
         Ok((chain, PrivateKeyDer::Pkcs8(key.serialize_der().into())))
@@ -233,7 +238,7 @@ impl Authority {
     }
 
     fn sign(&self, params: CertificateParams) -> Result<CertificateAndKey, AuthorityError> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let certificate = self.certify(params, &key)?.pem();
         Ok(CertificateAndKey { certificate, key: key.serialize_pem() })
     }

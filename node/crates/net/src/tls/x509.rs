@@ -177,18 +177,19 @@ fn common_name(subject: &X509Name<'_>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use rcgen::{CertificateParams, CustomExtension, KeyPair};
+    use rcgen::{CertificateParams, CustomExtension};
     use tokio_rustls::rustls::pki_types::alg_id;
     use x509_parser::asn1_rs::FromDer;
     use x509_parser::time::ASN1Time;
 
     use super::*;
+    use crate::tls::ca::generate_key;
 
     const UTC_TIME: u8 = 0x17;
     const GENERALIZED_TIME: u8 = 0x18;
 
     fn self_signed(params: CertificateParams) -> Vec<u8> {
-        params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec()
+        params.self_signed(&generate_key().unwrap()).unwrap().der().to_vec()
     }
 
     #[test]

@@ -7,7 +7,7 @@ use alluvium_base::config::jwt::JwksSource;
 use alluvium_net::http_client::fetch_ok;
 use hyper::header::ACCEPT;
 use hyper::{Request, Uri};
-use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::jwk::{AlgorithmParameters, Jwk};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::oneshot;
@@ -76,8 +76,9 @@ impl Jwt {
         match set {
             Ok(KeySet { keys }) => {
                 // Skip keys of unsupported types.
-                let known = keys.into_iter().filter_map(|key| serde_json::from_value(key).ok());
-                let all: Vec<Jwk> = known.collect();
+                let parsed = keys.into_iter().filter_map(|key| serde_json::from_value(key).ok());
+                let is_known = |key: &Jwk| !matches!(key.algorithm, AlgorithmParameters::Other(_));
+                let all: Vec<Jwk> = parsed.filter(is_known).collect();
                 tracing::info!(keys = all.len(), "loaded the JWT keys");
                 self.keys.store(Arc::new(Keys { all, ..Keys::default() }));
             }
