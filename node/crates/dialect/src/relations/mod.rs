@@ -62,7 +62,7 @@ fn register(state: &mut SessionState) -> Result<()> {
     let options = state.config_mut().options_mut();
     // `ordering` removes the sorts of subqueries, after it has seen what depends on them.
     options.sql_parser.enable_subquery_sort_elimination = false;
-    // This rule cuts off rows that a window function reads outside its frame.
+    // This rule cuts off rows that nested window functions read.
     options.optimizer.enable_window_limits = false;
     Ok(())
 }

@@ -1,13 +1,14 @@
 //! `lag` and `lead` that look ahead past nulls.
 //!
-//! When DataFusion evaluates them row by row, it misses values beyond the first, so they get whole
-//! partitions. It would also cut their input short under a `LIMIT`.
+//! DataFusion searches the nulls at the end of a partition again for each of them, which takes
+//! quadratic time. These functions end that search at the last value.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::FieldRef;
-use datafusion::common::Result;
+use datafusion::common::{Result, ScalarValue};
 use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::function::{
     ExpressionArgs, PartitionEvaluatorArgs, WindowUDFFieldArgs,
@@ -29,8 +30,13 @@ pub fn register(state: &mut SessionState) -> Result<()> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Shift(Arc<WindowUDF>);
 
+/// The evaluator of one partition.
 #[derive(Debug)]
-struct WholePartitions(Box<dyn PartitionEvaluator>);
+struct LookAhead {
+    plain: Box<dyn PartitionEvaluator>,
+    /// The index after the last row that is not null, once the partition is complete.
+    values_end: Option<usize>,
+}
 
 impl WindowUDFImpl for Shift {
     fn name(&self) -> &str {
@@ -49,10 +55,10 @@ impl WindowUDFImpl for Shift {
         &self,
         args: PartitionEvaluatorArgs<'_>,
     ) -> Result<Box<dyn PartitionEvaluator>> {
-        let counts_values = args.ignore_nulls() && 1 < args.input_exprs().len();
+        let ignores_nulls = args.ignore_nulls();
         let plain = self.0.inner().partition_evaluator(args)?;
-        Ok(if counts_values && !plain.is_causal() {
-            Box::new(WholePartitions(plain))
+        Ok(if ignores_nulls && !plain.is_causal() {
+            Box::new(LookAhead { plain, values_end: None })
         } else {
             plain
         })
@@ -66,18 +72,33 @@ impl WindowUDFImpl for Shift {
         ReversedUDWF::Reversed(Arc::new(self.clone().into()))
     }
 
-    /// The arguments do not tell whether nulls are ignored.
     fn limit_effect(&self, args: &[Arc<dyn PhysicalExpr>]) -> LimitEffect {
-        if self.name() == "lag" && args.len() == 1 {
-            LimitEffect::None
-        } else {
-            LimitEffect::Unknown
-        }
+        self.0.inner().limit_effect(args)
     }
 }
 
-impl PartitionEvaluator for WholePartitions {
+impl PartitionEvaluator for LookAhead {
+    fn supports_bounded_execution(&self) -> bool {
+        self.plain.supports_bounded_execution()
+    }
+
+    fn get_range(&self, row: usize, rows: usize) -> Result<Range<usize>> {
+        self.plain.get_range(row, rows)
+    }
+
+    fn evaluate(&mut self, values: &[ArrayRef], range: &Range<usize>) -> Result<ScalarValue> {
+        let column = &values[0];
+        if range.end < column.len() {
+            return self.plain.evaluate(values, range);
+        }
+        // DataFusion evaluates a range that reaches the last row only in a complete partition.
+        let end = *self.values_end.get_or_insert_with(|| {
+            (0..column.len()).rfind(|row| column.is_valid(*row)).map_or(0, |last| last + 1)
+        });
+        self.plain.evaluate(values, &(range.start..end.max(range.start + 1)))
+    }
+
     fn evaluate_all(&mut self, values: &[ArrayRef], rows: usize) -> Result<ArrayRef> {
-        self.0.evaluate_all(values, rows)
+        self.plain.evaluate_all(values, rows)
     }
 }
