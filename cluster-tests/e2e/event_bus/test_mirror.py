@@ -61,6 +61,22 @@ class Mirror(Case):
         stop = self.background(send)
         return lambda: (stop(), self.assertEqual(producer.flush(60), 0))
 
+    def test_a_view_does_not_hold_back_the_earliest_offset(self):
+        self.old.sql(f"CREATE STREAM trimmed ({RAW}) WITH (partitions = 1)")
+        produce(self.old.kafka, "trimmed", [str(n) for n in range(50)])
+        admin = AdminClient({**QUIET, "bootstrap.servers": self.old.kafka})
+        for deleted in admin.delete_records([TopicPartition("trimmed", 0, 30)]).values():
+            deleted.result(60)
+
+        # The view is older than the mirror, and so holds the stream from offset 0.
+        self.new.sql(f"CREATE STREAM trimmed ({RAW}) WITH (partitions = 1)")
+        self.new.sql("CREATE MATERIALIZED VIEW kept AS SELECT count(*) FROM trimmed")
+        self.new.sql(mirror("trimmed", "trimmed"))
+        until(lambda: self.new.sql("TABLE kept") == [(20,)])
+        reader = self.member(self.new, "reader")
+        self.addCleanup(reader.close)
+        self.assertEqual(reader.get_watermark_offsets(TopicPartition("trimmed", 0), 30), (30, 50))
+
     def test_remote_storage_needs_a_tier(self):
         options = "(topic_settings = 'remote.storage.enable=true')"
         create = f"CREATE STREAM tiered ({RAW}) WITH {options}"
@@ -172,9 +188,7 @@ class Mirror(Case):
         self.assertIn("has events", self.new.error(mirror("gaps", "gaps")))
         idle = self.member(self.new, "idle")
         self.addCleanup(idle.close)
-        # After a restart, a view can hold the start back until its checkpoint is durable.
-        self.new.sql("DROP MATERIALIZED VIEW totals")
-        until(lambda: self.assertEqual(idle.get_watermark_offsets(first, 30), (30, 2000)))
+        self.assertEqual(idle.get_watermark_offsets(first, 30), (30, 2000))
         self.assertEqual(idle.committed([first], 30)[0].offset, 77)
         idle.commit(offsets=[first], asynchronous=False)
         self.assertEqual(idle.committed([first], 30)[0].offset, 40)

@@ -41,6 +41,8 @@ pub(crate) use self::load::LoadView;
 pub struct PartitionView {
     /// The first retained offset. Segments may still contain earlier events.
     pub start: Offset,
+    /// The start of the replicated log. It is after `start` while a view holds earlier offsets.
+    pub log_start: Offset,
     /// The offset after the last event.
     pub end: Offset,
     /// The offset after the last sealed event.
@@ -533,6 +535,7 @@ impl State {
         let tail_oldest = tail.iter().next().map(|batch| batch.appended_at);
         PartitionView {
             start: self.start,
+            log_start: self.start.max(self.retained),
             end: self.end,
             sealed_end: self.sealed_end,
             segments: Arc::clone(&self.segments),
