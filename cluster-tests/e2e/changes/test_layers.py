@@ -257,12 +257,32 @@ class Folds(Case):
             self.assert_rows("total", *self.sql("SELECT count(*) FROM hourly"))
         self.assert_rows("total", (5,))
 
+    def test_long_hops_get_an_index_with_the_history_of_their_fold(self):
+        self.start()
+        self.sql("""CREATE STREAM hits (at TIMESTAMPTZ, page INT)
+            WITH (partitions = 2, event_time = 'at', retention = '1 second')""")
+        query = """SELECT hop(at, INTERVAL '1 minute', INTERVAL '1 day') AS start, page,
+            count(*) AS n FROM hits GROUP BY 1, 2"""
+        self.create("daily", query, "WITH (retention = '7 days')")
+        self.sql("""INSERT INTO hits SELECT '2026-01-01Z'::timestamptz + n * INTERVAL '1 minute',
+            n % 10 * (n % 3) FROM generate_series(0, 1439) g (n)""")
+        until(lambda: self.sql("SELECT count(*) FROM hits") == [(0,)])
+
+        top = "SELECT page, n FROM daily WHERE start = '2026-01-01Z' ORDER BY n DESC, page LIMIT 2"
+        self.assertEqual(self.sql(top), [(0, 576), (2, 96)])
+        self.assertIn("Groups", str(self.sql(f"EXPLAIN ANALYZE {top}")))
+        self.sql("CREATE INDEX ON daily (start, n DESC, page)")
+        until(lambda: "Groups" not in str(self.sql(f"EXPLAIN ANALYZE {top}")))
+        self.sql("INSERT INTO hits VALUES ('2026-01-01 12:00Z', 4)")
+        self.assertEqual(self.sql(top), [(0, 576), (4, 97)])
+
     def test_readers_follow_hopping_windows_and_sessions(self):
         self.start()
         self.sql("""CREATE STREAM hits (at TIMESTAMPTZ, page INT, visitor INT)
             WITH (partitions = 2, event_time = 'at')""")
         windows = {
             "hops": "hop(at, INTERVAL '10 minutes', INTERVAL '25 minutes')",
+            "long_hops": "hop(at, INTERVAL '1 minute', INTERVAL '70 minutes')",
             "visits": "session(at, INTERVAL '7 minutes')",
         }
         folds = []

@@ -97,7 +97,12 @@ class Logs(unittest.TestCase):
         self.sql("""CREATE MATERIALIZED VIEW fold AS
             SELECT hop(at, INTERVAL '1 minute', INTERVAL '1 day'), count(*) FROM hits GROUP BY 1""")
         alter = "ALTER MATERIALIZED VIEW fold SET (history = '{}')"
-        self.assertIn("create or replace", self.node.error(alter.format("1 hour")))
+        self.sql(alter.format("1 hour"))
+        until(lambda: len(self.logs()) == 1)
+        self.sql("CREATE VIEW sampled AS SELECT at FROM hits WHERE random() < 0.5")
+        self.sql("CREATE MATERIALIZED VIEW unstored AS SELECT count(*) FROM sampled")
+        refused = self.node.error("ALTER MATERIALIZED VIEW unstored SET (history = '1 hour')")
+        self.assertIn("create or replace", refused)
         self.assertIn("finite", self.node.error(alter.format("forever")))
         clash = """CREATE MATERIALIZED VIEW clash WITH (history = '1 hour') AS
             SELECT id AS _copies FROM orders"""

@@ -139,6 +139,13 @@ impl DataflowPlan {
         !self.layers.inputs.is_empty() || self.layers.fold.is_some()
     }
 
+    /// Returns true if the plan, or one below it, continues a fold of long hopping windows.
+    pub fn has_long_hops(&self) -> bool {
+        let plans = self.layers.all().map(|below| below.plan.as_ref()).chain([self]);
+        let mut nodes = plans.flat_map(|plan| &plan.graph.nodes);
+        nodes.any(|node| matches!(&node.operator, Operator::Fold(fold) if fold.has_long_hops()))
+    }
+
     /// Returns true if the state follows from that of other views, and so has no history of its
     /// own.
     pub fn is_derived(&self) -> bool {

@@ -89,7 +89,11 @@ impl Context {
         }
         let has_work =
             compiled.ranks_at_read() || view.definition.materialized && compiled.combines_at_read();
-        has_work.then(|| self.compiler.cheap_companion(of, streams, views)).flatten()
+        let companion = has_work.then(|| self.compiler.cheap_companion(of, streams, views))??;
+
+        // One event would rewrite so many windows that the fold's rate could not be kept up.
+        let is_cheap = companion.compiled.dataflow.iter().all(|plan| !plan.has_long_hops());
+        is_cheap.then_some(companion)
     }
 
     /// Returns the [`Context::query_companion`] if it may be built although nothing needs it. One

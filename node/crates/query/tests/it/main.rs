@@ -41,6 +41,7 @@ mod forks;
 mod function_reference;
 mod fuzz;
 mod hidden_columns;
+mod hopping_windows;
 mod index_work;
 mod indexes;
 mod insert;

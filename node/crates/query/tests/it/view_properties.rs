@@ -63,12 +63,13 @@ fn some<'a>(rng: &mut Rng, list: &[&'a str], count: u64) -> Vec<&'a str> {
 
 const PLAIN_GROUPS: [&str; 6] =
     ["shop", "item", "amount % 3", "upper(item)", "coalesce(item, '?') || shop", "price"];
-const WINDOWS: [&str; 6] = [
+const WINDOWS: [&str; 7] = [
     "date_bin(INTERVAL '1 hour', at)",
     "tumble(at, INTERVAL '10 minutes')",
     "date_trunc('hour', at)",
     "hop(at, INTERVAL '5 minutes', INTERVAL '15 minutes')",
     "hop(at, INTERVAL '10 minutes', INTERVAL '15 minutes')",
+    "hop(at, INTERVAL '4 minutes', INTERVAL '50 minutes')",
     "session(at, INTERVAL '3 minutes')",
 ];
 const AGGREGATES: [&str; 41] = [

@@ -31,6 +31,7 @@ use arrow::error::ArrowError;
 use super::changes::{Changes, conform, take_all};
 use super::codec::RowCodec;
 use super::context::{Context, StepError};
+use super::fold_sweep::{Sweep, during_sweep, first_keys};
 use super::links::{Links, Seed};
 use super::progress::Usage;
 use super::state::{ENTRY_OVERHEAD, Space, StorageError, Stored, Writes, after};
@@ -48,6 +49,12 @@ const DROPPED_GROUPS: u8 = 1;
 
 /// The most groups that are merged at once, if each can have megabytes of collected values.
 const COLLECTED_GROUPS_MAX: usize = 2;
+
+/// The most panes in a hopping window that does not count as long.
+const SHORT_HOP_PANES_MAX: usize = 64;
+
+/// The memory for the sets and lists of the long hopping windows that are merged at once.
+const WINDOW_VALUES_BYTES: usize = 16 << 20;
 
 /// The operator. Its input has the columns of the definition, the partition and the offset.
 #[derive(Debug)]
@@ -101,9 +108,14 @@ impl Fold {
         self.definition.window.is_some_and(|it| matches!(it.kind, WindowKind::Session { .. }))
     }
 
-    /// Returns the number of panes in a hopping window, and otherwise 1.
+    /// Returns true if one event changes the rows of many hopping windows.
     #[must_use]
-    pub fn panes(&self) -> usize {
+    pub fn has_long_hops(&self) -> bool {
+        SHORT_HOP_PANES_MAX < self.panes()
+    }
+
+    /// Returns the number of panes in a hopping window, and otherwise 1.
+    fn panes(&self) -> usize {
         match self.definition.window.map(|window| window.kind) {
             Some(WindowKind::Hop { slide, size }) => {
                 (size / fold::pane_length(slide, size)).unsigned_abs() as usize
@@ -177,15 +189,18 @@ impl Fold {
         let mut oldest = Vec::new();
         match sweep.clone().as_deref() {
             Some([kind, from @ ..]) if events.num_rows() == 0 => {
-                let bytes_max = context.slice_bytes() / self.panes();
-                let (slice, next) = self.slice(from, folded, passed, bytes_max)?;
-                if *kind == DROPPED_GROUPS {
-                    oldest = slice;
-                } else {
-                    changed.extend(slice);
-                }
+                let prefixes = (0..self.partitions).map(|it| key_of(it, GROUP, &[])).collect();
+                let panes = self.panes();
+                let groups = Sweep { states: &states, folded, prefixes, passed, panes };
+                let next = match *kind {
+                    DROPPED_GROUPS => {
+                        groups.add_oldest(from, context.slice_bytes(), &mut oldest)?
+                    }
+                    _ => groups.add_changed(from, context.slice_bytes(), &mut changed)?,
+                };
                 sweep = next.map(|next| [&[*kind], &next[..]].concat());
             }
+            Some([ALL_GROUPS, ..]) => changed = during_sweep(&states[0], changed),
             None if self.has_sessions() => {
                 sweep = (cutoffs(&states) != former_cutoffs).then(|| vec![ALL_GROUPS]);
             }
@@ -204,15 +219,7 @@ impl Fold {
 
         // Merge them. Retention drops the oldest first, so its sweep ends at a group that remains.
         let mut keys = Vec::from_iter(keys);
-        let mut merged = BTreeMap::new();
-        let collects = self.definition.aggregates.iter().any(|it| it.collector.is_some());
-        if collects {
-            for keys in keys.chunks(COLLECTED_GROUPS_MAX) {
-                merged.extend(self.merge(keys, &states, folded)?);
-            }
-        } else {
-            merged = self.merge(&keys, &states, folded)?;
-        }
+        let merged = self.merge_in_parts(&keys, &states, folded)?;
         if self.has_sessions() {
             keys = sessions_below(&keys, &merged, passed)?;
         }
@@ -275,24 +282,51 @@ impl Fold {
         Ok(keys)
     }
 
-    /// Returns the next keys of a sweep, and the key at which it goes on unless it has ended.
-    fn slice(
+    /// Like [`Fold::merge`], with a bound on the states that are in memory at once.
+    fn merge_in_parts(
         &self,
-        from: &[u8],
+        keys: &[Vec<u8>],
+        states: &[ViewState],
         folded: &Space<'_>,
-        passed: &Space<'_>,
-        bytes_max: usize,
-    ) -> Result<FirstKeys, StorageError> {
-        let share = bytes_max / (self.partitions as usize + 1);
-        let (mut keys, mut end) = first_keys(passed, &[], from, share)?;
-        for partition in 0..self.partitions {
-            let (found, next) = first_keys(folded, &key_of(partition, GROUP, &[]), from, share)?;
-            keys.extend(found);
-            end = end.into_iter().chain(next).min();
+    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StepError> {
+        let mut merged = BTreeMap::new();
+        let Some(panes) = states[0].panes().filter(|_| self.has_long_hops()) else {
+            let collects = self.definition.aggregates.iter().any(|it| it.collector.is_some());
+            if !collects {
+                return self.merge(keys, states, folded);
+            }
+            for keys in keys.chunks(COLLECTED_GROUPS_MAX) {
+                merged.extend(self.merge(keys, states, folded)?);
+            }
+            return Ok(merged);
+        };
+
+        // The windows of a block share their panes, and each can have the values of all those.
+        for keys in panes.by_block(keys) {
+            let mut count = keys.len();
+            if states[0].keeps_values() && COLLECTED_GROUPS_MAX < count {
+                let bytes = self.read(&keys, states, folded)?.group_bytes();
+                count = (WINDOW_VALUES_BYTES / bytes.max(1)).max(COLLECTED_GROUPS_MAX);
+            }
+            for keys in keys.chunks(count) {
+                merged.extend(self.merge(keys, states, folded)?);
+            }
         }
-        keys.retain(|key| end.as_ref().is_none_or(|end| key < end));
-        keys.sort_unstable();
-        Ok((keys, end))
+        Ok(merged)
+    }
+
+    /// Reads the groups that make up the rows with these [names](ViewState::affected_by).
+    fn read(
+        &self,
+        keys: &[Vec<u8>],
+        states: &[ViewState],
+        folded: &Space<'_>,
+    ) -> Result<Merge, StepError> {
+        let mut merge = Merge::new(Arc::clone(&self.definition)).map_err(fold::FoldError::from)?;
+        for (partition, state) in (0..).zip(states) {
+            state.read_affected(keys, &Partition(folded, partition), &mut merge)?;
+        }
+        Ok(merge)
     }
 
     /// Returns the encoded rows that have these [names](ViewState::affected_by), by their keys.
@@ -302,12 +336,8 @@ impl Fold {
         states: &[ViewState],
         folded: &Space<'_>,
     ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StepError> {
-        let mut merge = Merge::new(Arc::clone(&self.definition)).map_err(fold::FoldError::from)?;
-        for (partition, state) in (0..).zip(states) {
-            state.read_affected(keys, &Partition(folded, partition), &mut merge)?;
-        }
         let mut merged = BTreeMap::new();
-        for groups in merge.finish()? {
+        for groups in self.read(keys, states, folded)?.finish()? {
             let rows = conform(&self.output.schema, groups.columns().to_vec(), groups.num_rows())?;
             let rows = self.output.all.encode(&rows)?;
             for (row, key) in states[0].keys_of(&groups)?.into_iter().enumerate() {
@@ -356,32 +386,6 @@ fn sessions_below(
         })?;
     }
     Ok(keys.into_iter().collect())
-}
-
-/// Some keys, and the next one if there are more.
-type FirstKeys = (Vec<Vec<u8>>, Option<Vec<u8>>);
-
-/// Returns the keys below `prefix` from `from` on, until their entries exceed `bytes_max`.
-fn first_keys(
-    space: &Space<'_>,
-    prefix: &[u8],
-    from: &[u8],
-    bytes_max: usize,
-) -> Result<FirstKeys, StorageError> {
-    let mut keys = Vec::new();
-    let mut next = None;
-    let mut bytes = 0;
-    space.scan_from(prefix, &[prefix, from].concat(), &mut |key, value| {
-        let key = key[prefix.len()..].to_vec();
-        if bytes_max < bytes {
-            next = Some(key);
-            return ControlFlow::Break(());
-        }
-        bytes += 2 * (ENTRY_OVERHEAD + key.len() + value.len());
-        keys.push(key);
-        ControlFlow::Continue(())
-    })?;
-    Ok((keys, next))
 }
 
 /// Writes the checkpoint of a partition.

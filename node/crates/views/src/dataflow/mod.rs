@@ -89,6 +89,7 @@ mod exchange;
 mod expiry;
 mod fingerprint;
 mod fold;
+mod fold_sweep;
 mod footprint;
 mod graph;
 mod group;

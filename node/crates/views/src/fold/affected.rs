@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use super::assemble::panes;
+use super::assemble::{Panes, panes};
 use super::error::FoldError;
 use super::merge::Merge;
 use super::read::{Keys, Source};
@@ -16,13 +16,28 @@ use super::state::ViewState;
 use super::stored::{KeyRange, StoredGroups};
 
 impl ViewState {
+    /// Returns the panes, if the windows hop.
+    pub(crate) fn panes(&self) -> Option<Panes<'_>> {
+        panes(&self.layout)
+    }
+
+    /// Returns true if retention has dropped this partition's share of a hopping window.
+    pub(crate) fn has_dropped_hop(&self, window: &[u8]) -> bool {
+        self.panes().is_some() && self.layout.is_dropped_window(window, 0, self.cutoff())
+    }
+
+    /// Returns true if the state of some aggregate is a set or a list of values.
+    pub(crate) fn keeps_values(&self) -> bool {
+        self.layout.value_sets().next().is_some()
+    }
+
     /// Returns the names of the rows that the stored groups with these keys affect.
     pub(crate) fn affected_by(
         &self,
         keys: BTreeSet<Vec<u8>>,
     ) -> Result<BTreeSet<Vec<u8>>, FoldError> {
         if let Some(panes) = panes(&self.layout) {
-            return Ok(keys.into_iter().flat_map(|key| panes.windows_with(key)).collect());
+            return Ok(panes.windows_with(&keys));
         }
         if self.layout.session_gap().is_none() {
             return Ok(keys);
@@ -47,7 +62,7 @@ impl ViewState {
         self.check()?;
         into.raise_cutoff(self.cutoff());
         into.restrict_to(names);
-        let keys = panes.within(names);
+        let keys = panes.within(names.iter().filter(|name| !self.has_dropped_hop(name)));
         let keys = Vec::from_iter(keys.iter().map(Vec::as_slice));
         self.read_keys(&keys, Source { stored, superseded: None }, into)
     }

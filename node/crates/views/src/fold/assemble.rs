@@ -1,16 +1,19 @@
-//! Assembles windows at read time: hopping windows from their panes, and sessions from the adjacent
-//! sessions of several partitions.
+//! Finds the parts of the windows that are assembled at read time: the panes of hopping windows,
+//! which [`super::hopping`] merges, and the adjacent sessions of several partitions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::definition::WindowKind;
 use super::error::FoldError;
 use super::layout::{Layout, WindowLayout};
-use super::merge::{Merged, Wanted};
+use super::merge::Merged;
 use super::stored::KeyRange;
 
 /// The panes of a definition with hopping windows.
-pub(super) struct Panes<'a> {
+///
+/// A *block* is a span of one window's size that starts at a multiple of that size. A window thus
+/// lies in at most two blocks.
+pub(crate) struct Panes<'a> {
     window: &'a WindowLayout,
     slide: i64,
     size: i64,
@@ -34,23 +37,96 @@ impl Panes<'_> {
     }
 
     /// Splits a key into its start and its other columns, unless the start is null.
-    fn split<'k>(&self, key: &'k [u8]) -> Option<(i64, &'k [u8])> {
+    pub(super) fn split<'k>(&self, key: &'k [u8]) -> Option<(i64, &'k [u8])> {
         let start = self.window.start_in(key)?;
         Some((start, &key[self.window.key_of_start(start).len()..]))
     }
 
-    fn key(&self, start: i64, rest: &[u8]) -> Vec<u8> {
+    pub(super) fn key(&self, start: i64, rest: &[u8]) -> Vec<u8> {
         [&self.window.key_of_start(start), rest].concat()
     }
 
-    /// Returns the keys of the windows that contain a pane.
-    pub fn windows_with(&self, key: Vec<u8>) -> Vec<Vec<u8>> {
-        let Some((pane, rest)) = self.split(&key) else { return vec![key] };
-        self.windows(pane).map(|start| self.key(start, rest)).collect()
+    /// Returns true if the window that begins at `start` ends at or before `time`.
+    pub(super) fn ends_by(&self, start: i64, time: i64) -> bool {
+        start.saturating_add(self.size) <= time
+    }
+
+    /// Returns the number of the block that contains a time.
+    pub(super) fn block(&self, time: i64) -> i64 {
+        time.div_euclid(self.size)
+    }
+
+    /// Returns the keys of the first and the last pane in the block of a key. The windows that
+    /// contain the first or the last are all that overlap the block, and those that contain the
+    /// last are all that start in it.
+    pub fn block_ends(&self, key: &[u8]) -> [Vec<u8>; 2] {
+        let length = pane_length(self.slide, self.size);
+        match self.split_at_block(key) {
+            Some((first, _, rest)) => {
+                [first, first.saturating_add(self.size - length)].map(|pane| self.key(pane, rest))
+            }
+            None => [key.to_vec(), key.to_vec()],
+        }
+    }
+
+    /// Returns the keys that the same group can have earlier in the block of a key, latest first.
+    pub fn earlier_in_block(&self, key: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+        let length = pane_length(self.slide, self.size).unsigned_abs() as usize;
+        self.split_at_block(key).into_iter().flat_map(move |(first, start, rest)| {
+            (first..=start).rev().step_by(length).skip(1).map(move |pane| self.key(pane, rest))
+        })
+    }
+
+    /// Returns the start of a key's block, its own start and its other columns. A null start, or
+    /// one whose block would begin before all time, has no block.
+    fn split_at_block<'k>(&self, key: &'k [u8]) -> Option<(i64, i64, &'k [u8])> {
+        let (start, rest) = self.split(key)?;
+        Some((self.block(start).checked_mul(self.size)?, start, rest))
+    }
+
+    /// Divides the keys of windows by their group and the block in which they start.
+    pub fn by_block(&self, windows: &[Vec<u8>]) -> Vec<Vec<Vec<u8>>> {
+        let mut blocks: BTreeMap<_, Vec<Vec<u8>>> = BTreeMap::new();
+        for key in windows {
+            let place = match self.split(key) {
+                Some((start, rest)) => (rest, Some(self.block(start))),
+                None => (key.as_slice(), None),
+            };
+            blocks.entry(place).or_default().push(key.clone());
+        }
+        blocks.into_values().collect()
+    }
+
+    /// Returns the starts of the windows that contain any of some ascending panes, in order.
+    pub(super) fn windows_over(&self, panes: impl Iterator<Item = i64>) -> Vec<i64> {
+        let mut starts = Vec::new();
+        for pane in panes {
+            let (count, known) = (starts.len(), starts.last().copied());
+            starts.extend(self.windows(pane).take_while(|start| known < Some(*start)));
+            starts[count..].reverse();
+        }
+        starts
+    }
+
+    /// Returns the keys of the windows that contain any of some panes.
+    pub(super) fn windows_with(&self, panes: &BTreeSet<Vec<u8>>) -> BTreeSet<Vec<u8>> {
+        let mut keys = Vec::new();
+        let mut groups: BTreeMap<&[u8], Vec<i64>> = BTreeMap::new();
+        for key in panes {
+            match self.split(key) {
+                Some((pane, rest)) => groups.entry(rest).or_default().push(pane),
+                None => keys.push(key.clone()),
+            }
+        }
+        for (rest, panes) in groups {
+            let starts = self.windows_over(panes.into_iter());
+            keys.extend(starts.into_iter().map(|start| self.key(start, rest)));
+        }
+        keys.into_iter().collect()
     }
 
     /// Returns the keys of all panes that some windows can have, each once.
-    pub fn within(&self, windows: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    pub(super) fn within<'k>(&self, windows: impl Iterator<Item = &'k Vec<u8>>) -> Vec<Vec<u8>> {
         let mut keys = Vec::new();
         let mut starts = BTreeSet::new();
         for key in windows {
@@ -116,36 +192,6 @@ pub(super) fn pane_ranges(layout: &Layout, keys: &[Vec<u8>]) -> Vec<KeyRange> {
         }
     }
     ranges
-}
-
-/// Builds the wanted windows in the empty table `whole` by merging their panes, earliest first.
-pub(super) fn windows(
-    layout: &Layout,
-    groups: &Merged,
-    wanted: &Wanted,
-    mut whole: Merged,
-) -> Result<Merged, FoldError> {
-    let Some(panes) = panes(layout) else { return Ok(whole) };
-    let mut slots: Vec<(Vec<u8>, u32)> =
-        groups.slots().into_iter().map(|slot| (groups.key(slot), slot)).collect();
-    slots.sort_unstable();
-    for (key, number) in slots {
-        let Some((pane, rest)) = panes.split(&key) else {
-            if wanted.contains(&key) {
-                let slot = whole.slot(&key);
-                whole.merge(&[slot], &groups.states, &[number])?;
-            }
-            continue;
-        };
-        for start in panes.windows(pane) {
-            let window = panes.key(start, rest);
-            if wanted.contains(&window) {
-                let slot = whole.slot(&window);
-                whole.merge(&[slot], &groups.states, &[number])?;
-            }
-        }
-    }
-    Ok(whole)
 }
 
 /// Merges sessions that are less than the gap apart and returns the remaining slots.

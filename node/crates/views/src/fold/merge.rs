@@ -9,7 +9,6 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Schema, SchemaRef};
 
-use super::assemble;
 use super::definition::{Definition, WindowKind};
 use super::error::{DefinitionError, FoldError};
 use super::layout::Layout;
@@ -18,6 +17,7 @@ use super::read::Keys;
 use super::resident::{GroupHeader, Resident, merge_each};
 use super::selection::{KeyFilter, Selection};
 use super::stored::KeyRange;
+use super::{assemble, hopping};
 use crate::aggregate::States;
 use crate::group::GroupTable;
 
@@ -110,6 +110,14 @@ impl Merged {
         if self.lasts.len() < len {
             self.lasts.resize(len, i64::MIN);
             self.kept().for_each(|states| states.resize(len));
+        }
+    }
+
+    /// Leaves one empty state of each requested aggregate. Its slot has no key.
+    pub(super) fn reset_to_one_slot(&mut self) {
+        for states in self.kept() {
+            states.keep(&[]);
+            states.resize(1);
         }
     }
 
@@ -232,6 +240,11 @@ impl Merge {
             overflow: None,
             ..*self
         })
+    }
+
+    /// Returns the approximate memory usage of the groups that were added.
+    pub(crate) fn group_bytes(&self) -> usize {
+        self.groups.bytes()
     }
 
     /// Returns the filter on stored keys.
@@ -373,9 +386,8 @@ impl Merge {
     /// # Errors
     /// Fails if a result is out of range for its type.
     pub fn finish(mut self) -> Result<Vec<RecordBatch>, FoldError> {
-        if self.has_panes() {
-            let whole = Merged::new(&self.layout, &self.groups.kept)?;
-            self.groups = assemble::windows(&self.layout, &self.groups, &self.wanted, whole)?;
+        if let Some(windows) = hopping::windows(&self.layout, &self.groups, &self.wanted)? {
+            self.groups = windows;
         }
         let mut slots = self.groups.slots();
         if !self.disjoint && self.layout.session_gap().is_some() {

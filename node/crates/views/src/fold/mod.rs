@@ -28,6 +28,7 @@ mod erased_values;
 mod error;
 mod evaluate;
 mod fingerprint;
+mod hopping;
 mod inherit;
 mod layout;
 mod lookup;
@@ -48,6 +49,7 @@ pub(crate) mod watermark;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use assemble::Panes;
 pub use assemble::pane_length;
 pub(crate) use component::text_of;
 pub use component::{Component, Location, PathStep};

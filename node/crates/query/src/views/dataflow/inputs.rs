@@ -16,10 +16,6 @@ use super::builder::{Builder, Edge, unstorable};
 use super::inline::MirroredView;
 use crate::output::plain_schema;
 
-/// The work of a fold's operator grows with the square of the panes in a hopping window. Beyond
-/// this many, it is cheaper to add each event to each of its windows.
-const PANES_MAX: usize = 64;
-
 impl Builder<'_> {
     /// Adds the changes of some columns of another view.
     pub fn input(
@@ -128,12 +124,6 @@ impl Builder<'_> {
         let schema = nullable(definition.group_schema().fields());
         let operator = Fold::new(Arc::clone(definition), &stream.definition, &schema);
         let operator = operator.map_err(unstorable)?;
-        if PANES_MAX < operator.panes() {
-            return Err(SqlError::unsupported(format!(
-                "hopping windows of more than {PANES_MAX} slides are assembled when their view is \
-                 read; create that view WITH (dataflow = true)"
-            )));
-        }
         let note = if operator.is_costly() {
             Note::costly("Groups", "without another key, each event reads all sessions")
         } else {

@@ -98,6 +98,8 @@ impl Shape {
             3 => Some(random.pick(&[
                 WindowKind::Hop { slide: 20, size: 60 },
                 WindowKind::Hop { slide: 40, size: 60 },
+                WindowKind::Hop { slide: 20, size: 160 },
+                WindowKind::Hop { slide: 60, size: 140 },
             ])),
             _ => Some(WindowKind::Session { gap: random.pick(&[10, 25]) }),
         };
