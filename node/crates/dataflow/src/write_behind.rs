@@ -131,21 +131,50 @@ impl PendingWrite {
         })
     }
 
+    /// Returns a search that has no earlier key.
+    fn search(&self) -> Search<'_> {
+        Search { write: self, rank: None }
+    }
+}
+
+/// Finds keys in a pending write, fastest if each closely follows the one before.
+struct Search<'a> {
+    write: &'a PendingWrite,
+    /// The number of changes before the last key.
+    rank: Option<usize>,
+}
+
+impl<'a> Search<'a> {
     /// Returns the changes from a key on.
-    fn numbers_from(&self, start: &[u8]) -> &[usize] {
-        let order = self.order();
-        &order[order.partition_point(|number| self.change(*number).0 < start)..]
+    fn numbers_from(&mut self, start: &[u8]) -> &'a [usize] {
+        let order = self.write.order();
+        let is_before = |number: &usize| self.write.change(*number).0 < start;
+        let mut range = 0..order.len();
+
+        // Narrow the range in strides that double, unless the key is before the last one.
+        if let Some(rank) = self.rank.filter(|rank| order[..*rank].last().is_none_or(is_before)) {
+            range.start = rank;
+            let mut stride = 1;
+            while order.get(range.start + stride - 1).is_some_and(is_before) {
+                range.start += stride;
+                stride *= 2;
+            }
+            range.end = range.end.min(range.start + stride - 1);
+        }
+        let rank = range.start + order[range].partition_point(is_before);
+        self.rank = Some(rank);
+        &order[rank..]
     }
 
     /// Lays the changes in `[start, end)` over a forward scan of that range.
     fn scan(
-        &self,
+        &mut self,
         stored: &mut Scan<'_>,
         start: &[u8],
         end: Option<&[u8]>,
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
-        let changes = self.numbers_from(start).iter().map(|number| self.change(*number));
+        let changes = self.numbers_from(start).iter().map(|number| self.write.change(*number));
         let changes = changes.take_while(|(key, _)| end.is_none_or(|end| *key < end));
         merge(changes, Ordering::Less, |visit| stored(start, end, visit), visit)
     }
@@ -155,8 +184,9 @@ impl Stored for WriteBehind {
     fn get(&self, keys: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>, StorageError> {
         let Some(write) = self.pending() else { return self.base.get(keys) };
         let mut values = self.base.get(keys)?;
+        let mut search = write.search();
         for (key, value) in keys.iter().zip(&mut values) {
-            let next = write.numbers_from(key).first().map(|number| write.change(*number));
+            let next = search.numbers_from(key).first().map(|number| write.change(*number));
             if let Some((_, written)) = next.filter(|(found, _)| found == key) {
                 *value = written.map(<[u8]>::to_vec);
             }
@@ -171,7 +201,8 @@ impl Stored for WriteBehind {
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
         let Some(write) = self.pending() else { return self.base.scan(start, end, visit) };
-        write.scan(&mut |start, end, visit| self.base.scan(start, end, visit), start, end, visit)
+        let stored: &mut Scan<'_> = &mut |start, end, visit| self.base.scan(start, end, visit);
+        write.search().scan(stored, start, end, visit)
     }
 
     fn scan_back(
@@ -181,7 +212,7 @@ impl Stored for WriteBehind {
         visit: &mut Visit<'_>,
     ) -> Result<(), StorageError> {
         let Some(write) = self.pending() else { return self.base.scan_back(start, end, visit) };
-        let numbers = write.numbers_from(start);
+        let numbers = write.search().numbers_from(start);
         let count = numbers.partition_point(|it| end.is_none_or(|end| write.change(*it).0 < end));
         let changes = numbers[..count].iter().rev().map(|number| write.change(*number));
         merge(changes, Ordering::Greater, |visit| self.base.scan_back(start, end, visit), visit)
@@ -190,7 +221,13 @@ impl Stored for WriteBehind {
     fn cursor<'a>(&'a self, end: Option<&[u8]>) -> Box<Scan<'a>> {
         let Some(write) = self.pending() else { return self.base.cursor(end) };
         let mut stored = self.base.cursor(end);
-        Box::new(move |start, end, visit| write.scan(&mut *stored, start, end, visit))
+        let mut rank = None;
+        Box::new(move |start, end, visit| {
+            let mut search = Search { write: &write, rank };
+            let scanned = search.scan(&mut *stored, start, end, visit);
+            rank = search.rank;
+            scanned
+        })
     }
 }
 

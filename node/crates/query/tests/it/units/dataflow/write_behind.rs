@@ -61,6 +61,37 @@ async fn reads_show_the_write_whether_or_not_the_store_has_it() {
 }
 
 #[tokio::test]
+async fn a_pending_key_is_found_after_any_other() {
+    // The write fails, so only the search can find its keys.
+    let base = Arc::new(MemStore::default());
+    base.contents().writes_left = Some(0);
+    let store = Arc::new(WriteBehind::new(base));
+    let is_written = |key: &u8| key % 3 == 1;
+    let puts = Vec::from_iter((0..100).filter(is_written).map(|key| (key, key)));
+    let permit = StepPermits::new(1 << 20, 2).spare().unwrap();
+    store.begin(Arc::new(writes(&puts, &[])), vec![1], permit).unwrap();
+
+    for first in 0..=100 {
+        for second in 0..=100 {
+            let expected = [first, second].map(|key| puts.contains(&(key, key)).then(|| vec![key]));
+            assert_eq!(store.get(&[&[first], &[second]]).unwrap(), expected);
+        }
+    }
+    for stride in 1..40 {
+        let mut cursor = store.cursor(None);
+        let mut found = Vec::new();
+        for key in (0..100).step_by(stride) {
+            let scanned = cursor(&[key], Some(&[key + 1]), &mut |key, _| {
+                found.push(key[0]);
+                ControlFlow::Continue(())
+            });
+            scanned.unwrap();
+        }
+        assert_eq!(found, Vec::from_iter((0..100).step_by(stride).filter(is_written)));
+    }
+}
+
+#[tokio::test]
 async fn no_write_follows_one_that_has_failed() {
     let (base, store) = begun(0);
     assert!(store.flush().is_err());
