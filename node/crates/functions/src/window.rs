@@ -261,7 +261,7 @@ fn hop(slide: &Expr, size: &Expr) -> Result<WindowKind, SqlError> {
     if PANES_MAX < size / pane_length(slide, size) {
         return Err(SqlError::invalid(format!(
             "hop(time, slide, size) would split each window into more than {PANES_MAX} panes: \
-             choose a longer slide"
+             choose a longer slide, and a size that is a multiple of it"
         )));
     }
     Ok(WindowKind::Hop { slide, size })

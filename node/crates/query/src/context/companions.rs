@@ -91,7 +91,7 @@ impl Context {
             compiled.ranks_at_read() || view.definition.materialized && compiled.combines_at_read();
         let companion = has_work.then(|| self.compiler.cheap_companion(of, streams, views))??;
 
-        // One event would rewrite so many windows that the fold's rate could not be kept up.
+        // Each event would rewrite many windows, which only an index or a reader justifies.
         let is_cheap = companion.compiled.dataflow.iter().all(|plan| !plan.has_long_hops());
         is_cheap.then_some(companion)
     }

@@ -1,5 +1,7 @@
 //! Folds of hopping windows with many panes, and the views that read their changes.
 
+use alluvium_core::view::Companion;
+use alluvium_query::host::CatalogHost;
 use alluvium_query::testing::FoldSettings;
 
 use crate::view_properties::Rng;
@@ -31,7 +33,8 @@ async fn hit(world: &World, rng: &mut Rng, first: u64, count: u64) {
         let minute = first + rng.below(400);
         let page = rng.pick(&["0", "0", "0", "0", "1", "NULL"]);
         let at = format!("'1969-12-29Z'::timestamptz + INTERVAL '{minute} minutes'");
-        format!("({}, {page}, {})", if minute % 61 == 0 { "NULL" } else { &at }, rng.below(9))
+        let at = if minute.is_multiple_of(61) { "NULL" } else { &at };
+        format!("({at}, {page}, {})", rng.below(9))
     });
     world.csv(&format!("INSERT INTO hits VALUES {}", Vec::from_iter(rows).join(", "))).await;
 }
@@ -113,4 +116,25 @@ async fn a_window_has_the_same_bits_whichever_others_are_read() {
             format!("SELECT start, total, spread FROM fold WHERE page = 0 AND start = '{start}'");
         assert_eq!(world.rows(&one).await.trim_end(), row);
     }
+}
+
+#[tokio::test]
+async fn windows_that_exceed_a_step_are_not_merged_again_for_each_pane() {
+    let world = hits(100_000).await;
+    world.host.restart_dataflows(1 << 20, 32_768);
+    let query = query((1, 200), "count(*) AS n, count(DISTINCT x) AS kinds");
+    world.csv(&format!("CREATE MATERIALIZED VIEW fold AS {query}")).await;
+    create_reader(&world).await;
+    world.csv("TABLE reader").await;
+    let backlog =
+        "INSERT INTO hits SELECT '1969-12-29Z'::timestamptz + n / 5 * INTERVAL '1 minute',
+        n % 5, n % 7 FROM generate_series(0, 999) AS g (n)";
+    world.csv(backlog).await;
+    assert_eq!(sorted(&world, "reader").await, sorted(&world, &format!("({query})")).await);
+
+    // There are 2,000 windows, and 200,000 pairs of a window and one of its panes.
+    let fold = world.host.views()["fold"].current.id;
+    let store = world.host.stores().get(fold.with_companion(Companion::Rows), 0, false);
+    let reads = store.contents().reads;
+    assert!((2_000..200_000).contains(&reads), "{reads} reads");
 }

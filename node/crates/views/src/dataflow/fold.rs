@@ -11,11 +11,15 @@
 //!        partition u32 | 2 | value    → nothing, for the values of large DISTINCT sets
 //! map 1: key                          → the merged group, as it was last passed on
 //! map 2: nothing                      → kind u8 | key, the cursor of a sweep
+//!        0 | key with the window last → the key of a changed pane, until its windows are merged
 //! ```
 //!
 //! A step merges the groups that its events have changed, and compares them with map 1. A *sweep*
 //! does that in slices: for all groups after a new seed, and for the oldest after retention.
 //! Sessions are not stored by age, so their retention sweeps all groups, as that of the fold does.
+//!
+//! A step whose panes are in too many windows defers those to a sweep. Taking fewer events instead
+//! would merge the same windows again in each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -31,10 +35,10 @@ use arrow::error::ArrowError;
 use super::changes::{Changes, conform, take_all};
 use super::codec::RowCodec;
 use super::context::{Context, StepError};
-use super::fold_sweep::{Sweep, during_sweep, first_keys};
+use super::fold_sweep::{Sweep, first_keys};
 use super::links::{Links, Seed};
 use super::progress::Usage;
-use super::state::{ENTRY_OVERHEAD, Space, StorageError, Stored, Writes, after};
+use super::state::{Space, StorageError, Stored, Writes, after};
 use crate::fold::{
     self, Checkpoint, Definition, KeyRange, Merge, StoredError, StoredGroups, ViewState, WindowKind,
 };
@@ -46,6 +50,10 @@ const VALUE: u8 = 2;
 /// The kinds of sweep.
 const ALL_GROUPS: u8 = 0;
 const DROPPED_GROUPS: u8 = 1;
+const DEFERRED_PANES: u8 = 2;
+
+/// A key begins with its window. Only a null one, which is never dropped, sorts before this.
+const FIRST_WINDOW: &[u8] = &[1];
 
 /// The most groups that are merged at once, if each can have megabytes of collected values.
 const COLLECTED_GROUPS_MAX: usize = 2;
@@ -186,33 +194,45 @@ impl Fold {
         if self.definition.groups.is_empty() {
             changed.insert(Vec::new());
         }
+        let prefixes = (0..self.partitions).map(|it| key_of(it, GROUP, &[])).collect();
+        let groups = Sweep { states: &states, folded, prefixes, passed, panes: self.panes() };
+        let has_panes = states[0].panes().is_some();
+        let has_retention = self.definition.options.retention.is_some();
+        let slice_bytes = context.slice_bytes();
+        let at = |kind: u8, next: Option<Vec<u8>>| next.map(|next| [&[kind], &next[..]].concat());
         let mut oldest = Vec::new();
         match sweep.clone().as_deref() {
-            Some([kind, from @ ..]) if events.num_rows() == 0 => {
-                let prefixes = (0..self.partitions).map(|it| key_of(it, GROUP, &[])).collect();
-                let panes = self.panes();
-                let groups = Sweep { states: &states, folded, prefixes, passed, panes };
-                let next = match *kind {
-                    DROPPED_GROUPS => {
-                        groups.add_oldest(from, context.slice_bytes(), &mut oldest)?
-                    }
-                    _ => groups.add_changed(from, context.slice_bytes(), &mut changed)?,
-                };
-                sweep = next.map(|next| [&[*kind], &next[..]].concat());
+            Some([ALL_GROUPS, from @ ..]) if events.num_rows() == 0 => {
+                sweep = at(ALL_GROUPS, groups.add_changed(from, slice_bytes, &mut changed)?)
+                    .or_else(|| has_panes.then(|| vec![DEFERRED_PANES]));
             }
-            Some([ALL_GROUPS, ..]) => changed = during_sweep(&states[0], changed),
+            Some([DEFERRED_PANES, from @ ..]) if events.num_rows() == 0 => {
+                let next = groups.add_deferred(cursor, from, slice_bytes, &mut changed)?;
+                sweep = at(DEFERRED_PANES, next)
+                    .or_else(|| at(DROPPED_GROUPS, has_retention.then(|| FIRST_WINDOW.to_vec())));
+            }
+            Some([DROPPED_GROUPS, from @ ..]) if events.num_rows() == 0 => {
+                sweep = at(DROPPED_GROUPS, groups.add_oldest(from, slice_bytes, &mut oldest)?);
+            }
+            // These events come with a new seed, whose sweep has yet to merge their windows.
+            Some([ALL_GROUPS, ..]) if has_panes => {
+                changed.clear();
+                sweep = Some(vec![ALL_GROUPS]);
+            }
+            None if context.partition_bytes() < groups.window_bytes(&changed) => {
+                groups.defer(cursor, &std::mem::take(&mut changed));
+                sweep = Some(vec![DEFERRED_PANES]);
+            }
             None if self.has_sessions() => {
                 sweep = (cutoffs(&states) != former_cutoffs).then(|| vec![ALL_GROUPS]);
             }
-            None if self.definition.options.retention.is_some() => {
-                // A key begins with its window, and a null window sorts first and is never dropped.
-                oldest = first_keys(passed, &[], &[1], 0)?.0;
-                sweep = oldest.last().map(|key| [&[DROPPED_GROUPS], &key[..]].concat());
+            None if has_retention => {
+                oldest = first_keys(passed, &[], FIRST_WINDOW, 0)?.0;
+                sweep = at(DROPPED_GROUPS, oldest.last().cloned());
             }
             Some(_) | None => {}
         }
-        let bytes: usize = changed.iter().map(|key| ENTRY_OVERHEAD + key.len()).sum();
-        context.spend(bytes.saturating_mul(self.panes() - 1))?;
+        context.spend(groups.window_bytes(&changed))?;
         let probe = oldest.last().cloned();
         let mut keys = states[0].affected_by(changed)?;
         keys.extend(oldest);
@@ -303,11 +323,17 @@ impl Fold {
 
         // The windows of a block share their panes, and each can have the values of all those.
         for keys in panes.by_block(keys) {
+            let read = self.read(&keys, states, folded)?;
             let mut count = keys.len();
-            if states[0].keeps_values() && COLLECTED_GROUPS_MAX < count {
-                let bytes = self.read(&keys, states, folded)?.group_bytes();
+            if states[0].keeps_values() {
+                let bytes = read.union_bytes().unwrap_or(usize::MAX);
                 count = (WINDOW_VALUES_BYTES / bytes.max(1)).max(COLLECTED_GROUPS_MAX);
             }
+            if keys.len() <= count {
+                merged.extend(self.encode(read, &states[0])?);
+                continue;
+            }
+            drop(read);
             for keys in keys.chunks(count) {
                 merged.extend(self.merge(keys, states, folded)?);
             }
@@ -336,11 +362,20 @@ impl Fold {
         states: &[ViewState],
         folded: &Space<'_>,
     ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StepError> {
+        self.encode(self.read(keys, states, folded)?, &states[0])
+    }
+
+    /// Returns the encoded rows of a merge, by their keys.
+    fn encode(
+        &self,
+        merge: Merge,
+        state: &ViewState,
+    ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, StepError> {
         let mut merged = BTreeMap::new();
-        for groups in self.read(keys, states, folded)?.finish()? {
+        for groups in merge.finish()? {
             let rows = conform(&self.output.schema, groups.columns().to_vec(), groups.num_rows())?;
             let rows = self.output.all.encode(&rows)?;
-            for (row, key) in states[0].keys_of(&groups)?.into_iter().enumerate() {
+            for (row, key) in state.keys_of(&groups)?.into_iter().enumerate() {
                 merged.insert(key, rows.get(row).to_vec());
             }
         }

@@ -10,6 +10,9 @@ use std::ops::ControlFlow;
 use super::state::{ENTRY_OVERHEAD, Space, StorageError};
 use crate::fold::{Panes, ViewState};
 
+/// The prefix of the deferred panes, in the map of the cursor.
+const DEFERRED: &[u8] = &[0];
+
 /// The key at which a sweep goes on, unless it has ended.
 type Next = Option<Vec<u8>>;
 
@@ -52,12 +55,12 @@ impl Sweep<'_> {
             }
             if found.is_folded && is_first(&panes, &key, self.folded, &self.prefixes)? {
                 changed.extend(panes.block_ends(&key));
-                bytes += 2 * self.window_bytes(&key);
+                bytes += bytes_of(&key, 2 * self.panes);
             } else if found.is_passed && is_first(&panes, &key, self.passed, &[Vec::new()])? {
                 // The windows that start in the block may have lost all their panes.
                 let [_, last] = panes.block_ends(&key);
                 changed.insert(last);
-                bytes += self.window_bytes(&key);
+                bytes += bytes_of(&key, self.panes);
             }
         }
         Ok(next)
@@ -88,9 +91,53 @@ impl Sweep<'_> {
         Ok(keys.next().or(next))
     }
 
-    /// Estimates the memory for the panes of one window, and for as many rows.
-    fn window_bytes(&self, key: &[u8]) -> usize {
-        2 * (ENTRY_OVERHEAD + key.len()) * self.panes
+    /// Estimates the memory for the hopping windows that contain some panes.
+    pub fn window_bytes(&self, changed: &BTreeSet<Vec<u8>>) -> usize {
+        let Some(panes) = self.states[0].panes() else { return 0 };
+        let mut keys = Vec::from_iter(changed.iter().map(Vec::as_slice));
+        keys.sort_by_cached_key(|key| panes.by_group(key));
+        let earlier = std::iter::once(&[][..]).chain(keys.iter().copied());
+        let each = earlier.zip(&keys);
+        each.map(|(earlier, key)| bytes_of(key, panes.count_added_windows(earlier, key))).sum()
+    }
+
+    /// Stores changed panes for [`Sweep::add_deferred`]. None of them may be stored already.
+    pub fn defer(&self, deferred: &mut Space<'_>, changed: &BTreeSet<Vec<u8>>) {
+        let Some(panes) = self.states[0].panes() else { return };
+        let sorted = BTreeMap::from_iter(changed.iter().map(|key| (panes.by_group(key), key)));
+        for (place, key) in sorted {
+            deferred.set(&[DEFERRED, &place].concat(), None, Some(key));
+        }
+    }
+
+    /// Moves the next deferred panes to `changed`, a group at a time.
+    pub fn add_deferred(
+        &self,
+        deferred: &mut Space<'_>,
+        from: &[u8],
+        bytes_max: usize,
+        changed: &mut BTreeSet<Vec<u8>>,
+    ) -> Result<Next, StorageError> {
+        let Some(panes) = self.states[0].panes() else { return Ok(None) };
+        let mut taken: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
+        let mut next = None;
+        let mut bytes = 0;
+        deferred.scan_from(DEFERRED, &[DEFERRED, from].concat(), &mut |place, key| {
+            // The panes of a block share most of their windows, so a slice has all or none.
+            let earlier = taken.last().map_or(&[][..], |(_, earlier)| earlier);
+            if bytes_max < bytes && panes.block_ends(earlier) != panes.block_ends(key) {
+                next = Some(place[DEFERRED.len()..].to_vec());
+                return ControlFlow::Break(());
+            }
+            bytes += bytes_of(key, panes.count_added_windows(earlier, key));
+            taken.push((place.to_vec(), key.to_vec()));
+            ControlFlow::Continue(())
+        })?;
+        for (place, key) in taken {
+            deferred.set(&place, Some(key.len()), None);
+            changed.insert(key);
+        }
+        Ok(next)
     }
 
     /// Returns the keys from `from` on whose entries take about `bytes_max`.
@@ -117,15 +164,9 @@ impl Sweep<'_> {
     }
 }
 
-/// Returns the groups to merge if events change some while a sweep over all groups runs.
-///
-/// A new pane behind the sweep can become the first of its block, so that the sweep skips the
-/// others. It therefore stands for the block too.
-pub(super) fn during_sweep(state: &ViewState, changed: BTreeSet<Vec<u8>>) -> BTreeSet<Vec<u8>> {
-    match state.panes() {
-        Some(panes) => changed.iter().flat_map(|key| panes.block_ends(key)).collect(),
-        None => changed,
-    }
+/// Estimates the memory for some rows of hopping windows, or for as many panes.
+fn bytes_of(key: &[u8], count: usize) -> usize {
+    2 * (ENTRY_OVERHEAD + key.len()) * count
 }
 
 /// Returns true if the group of a key has no earlier entry in its block, below any of `prefixes`.

@@ -84,6 +84,22 @@ impl Panes<'_> {
         Some((self.block(start).checked_mul(self.size)?, start, rest))
     }
 
+    /// Returns a key that sorts the panes of one group together, and those by their time.
+    pub fn by_group(&self, key: &[u8]) -> Vec<u8> {
+        match self.split(key) {
+            Some((_, rest)) => [&[1], rest, &key[..key.len() - rest.len()]].concat(),
+            None => [&[0], key].concat(),
+        }
+    }
+
+    /// Returns about how many windows contain a pane, but not an earlier one.
+    pub fn count_added_windows(&self, earlier: &[u8], key: &[u8]) -> usize {
+        let Some((pane, rest)) = self.split(key) else { return 1 };
+        let earlier = self.split(earlier).filter(|(_, group)| *group == rest);
+        let gap = earlier.map_or(u64::MAX, |(earlier, _)| pane.abs_diff(earlier));
+        gap.min(self.size.unsigned_abs()).div_ceil(self.slide.unsigned_abs()) as usize
+    }
+
     /// Divides the keys of windows by their group and the block in which they start.
     pub fn by_block(&self, windows: &[Vec<u8>]) -> Vec<Vec<Vec<u8>>> {
         let mut blocks: BTreeMap<_, Vec<Vec<u8>>> = BTreeMap::new();

@@ -106,7 +106,7 @@ impl Assembly<'_> {
         Ok(long)
     }
 
-    /// Merges the suffix of each window into it, from the shortest suffix of a block to the longest.
+    /// Merges the suffix of each window into it, from the shortest of a block to the longest.
     fn add_suffixes(&mut self, group: &[Pane<'_>], windows: &[Window]) -> Result<(), FoldError> {
         for block in windows.chunk_by(|one, next| one.suffix.end == next.suffix.end) {
             self.part.reset_to_one_slot();
@@ -125,7 +125,7 @@ impl Assembly<'_> {
         Ok(())
     }
 
-    /// Merges the prefix of each window into it, from the shortest prefix of a block to the longest.
+    /// Merges the prefix of each window into it, from the shortest of a block to the longest.
     fn add_prefixes(&mut self, group: &[Pane<'_>], windows: &[Window]) -> Result<(), FoldError> {
         for block in windows.chunk_by(|one, next| one.prefix.start == next.prefix.start) {
             self.part.reset_to_one_slot();

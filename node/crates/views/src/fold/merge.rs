@@ -242,9 +242,14 @@ impl Merge {
         })
     }
 
-    /// Returns the approximate memory usage of the groups that were added.
-    pub(crate) fn group_bytes(&self) -> usize {
-        self.groups.bytes()
+    /// Returns the memory of one group that has all those which were added. No window of these
+    /// panes is larger. Returns `None` if that group would exceed a limit.
+    pub(crate) fn union_bytes(&self) -> Option<usize> {
+        let mut union = Merged::new(&self.layout, &self.groups.kept).ok()?;
+        union.reset_to_one_slot();
+        let slots = self.groups.slots();
+        union.merge(&vec![0; slots.len()], &self.groups.states, &slots).ok()?;
+        Some(union.states.iter().map(|states| states.bytes()).sum())
     }
 
     /// Returns the filter on stored keys.
