@@ -55,9 +55,6 @@ const STATE_BLOCK_BYTES: usize = 8 << 10;
 /// One in this many keys of a state index is stored whole.
 const STATE_INDEX_RESTART_INTERVAL: i32 = 16;
 
-/// Fraction of a state memtable used for its Bloom filter, which lets most reads skip the memtable.
-const STATE_MEMTABLE_BLOOM: f64 = 0.05;
-
 /// A scan that skips this many deleted or overwritten entries of a state memtable in a row has it
 /// flushed. Each change of a dataflow's row leaves a tombstone, which every read of the view would
 /// otherwise pass until the memtable is full.
@@ -617,11 +614,10 @@ fn open_state(
     ));
     let mut state = state.expect("valid RocksDB options");
     state.set_block_based_table_factory(&tables);
+    // The memtables have no Bloom filter, which would hash every key. A key can hold a whole row.
     state.set_write_buffer_size(memtable_bytes);
     state.set_max_write_buffer_number(3);
     state.set_compression_type(DBCompressionType::Lz4);
-    state.set_memtable_prefix_bloom_ratio(STATE_MEMTABLE_BLOOM);
-    state.set_memtable_whole_key_filtering(true);
     let families = [ColumnFamilyDescriptor::new(STATE, state)];
     DB::open_cf_descriptors(database, path, families)
         .map_err(StoreError::opening("open the state database"))
