@@ -6,6 +6,7 @@ import shutil
 import tempfile
 import time
 
+from alluvium_client import Client
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from federation.servers import until
@@ -68,14 +69,23 @@ class Mirror(Case):
         for deleted in admin.delete_records([TopicPartition("trimmed", 0, 30)]).values():
             deleted.result(60)
 
+        # Only one of three nodes has the partition.
+        nodes = self.three_brokers(ALLOW)
+        first = nodes[0]
+        first.sql(server(self.old.kafka))
+
         # The view is older than the mirror, and so holds the stream from offset 0.
-        self.new.sql(f"CREATE STREAM trimmed ({RAW}) WITH (partitions = 1)")
-        self.new.sql("CREATE MATERIALIZED VIEW kept AS SELECT count(*) FROM trimmed")
-        self.new.sql(mirror("trimmed", "trimmed"))
-        until(lambda: self.new.sql("TABLE kept") == [(20,)])
-        reader = self.member(self.new, "reader")
+        first.sql(f"CREATE STREAM trimmed ({RAW}) WITH (partitions = 1, replicas = 1)")
+        first.sql("CREATE MATERIALIZED VIEW kept AS SELECT count(*) FROM trimmed")
+        first.sql(mirror("trimmed", "trimmed"))
+        until(lambda: first.sql("TABLE kept") == [(20,)])
+        reader = self.member(first, "reader")
         self.addCleanup(reader.close)
         self.assertEqual(reader.get_watermark_offsets(TopicPartition("trimmed", 0), 30), (30, 50))
+        for node in nodes:
+            with Client(node.client) as client, client.consume("trimmed") as consumer:
+                events = next(consumer)
+                self.assertEqual((events.missed, events.frontier.offsets), ((), {0: 30}))
 
     def test_remote_storage_needs_a_tier(self):
         options = "(topic_settings = 'remote.storage.enable=true')"

@@ -221,6 +221,7 @@ pub fn frontier_answer(
     match group.answer {
         Some(Answer::End(end)) => PeerResponse::Here(RemoteEnds {
             start: Offset(group.start),
+            log_start: Offset(group.log_start.max(group.start)),
             end: Offset(end),
             takes_fragments: group.errands == fragment_format,
             boundary: boundary(group.boundary),
@@ -363,10 +364,11 @@ pub fn group_frontier(
     fragment_format: String,
 ) -> proto::GroupFrontier {
     use proto::group_frontier::Answer;
-    let mut start = 0;
+    let mut frontier = proto::GroupFrontier { errands: fragment_format, ..Default::default() };
     let answer = match result {
         Ok(view) => {
-            start = view.start.0;
+            frontier.start = view.start.0;
+            frontier.log_start = view.log_start.0;
             Answer::End(view.end.0)
         }
         Err(ReadError::NoOwner { owner, .. }) => Answer::NotOwner(not_owner(owner)),
@@ -375,12 +377,7 @@ pub fn group_frontier(
             Answer::NotServed(error.to_string())
         }
     };
-    proto::GroupFrontier {
-        answer: Some(answer),
-        start,
-        errands: fragment_format,
-        ..Default::default()
-    }
+    proto::GroupFrontier { answer: Some(answer), ..frontier }
 }
 
 /// Decodes the response to fencing a producer.
@@ -534,6 +531,8 @@ pub fn part_response(result: Result<PartOutcome, AppendError>) -> proto::PartRes
 pub struct RemoteEnds {
     /// The first retained offset.
     pub start: Offset,
+    /// The start of the replicated log. It is after `start` while a view holds earlier offsets.
+    pub log_start: Offset,
     /// The offset after the last acknowledged event.
     pub end: Offset,
     /// True if the owner executes plan fragments in the encoding that this node writes.

@@ -88,7 +88,7 @@ pub async fn held_offsets(
     let handle = &served.partitions[partition.0 as usize];
     let held = match handle.is_here() {
         true => handle.read().await.map(|view| view.log_start..view.end),
-        false => handle.remote_ends().await.map(|ends| ends.start..ends.end),
+        false => handle.remote_ends().await.map(|ends| ends.log_start..ends.end),
     };
     Ok(held.map_err(|error| read_error(served, &error))?)
 }
