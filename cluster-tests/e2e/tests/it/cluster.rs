@@ -133,6 +133,22 @@ async fn ddl_on_one_node_is_visible_on_all() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_node_is_safe_to_stop_before_the_catalog_has_noticed_a_failure() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start_on_loopback(3, &[]).await?;
+    cluster.wait_replicated(WAIT_MAX).await?;
+    let client = cluster.client(0).await?;
+    cluster.kill(2).await?;
+    let is_at_risk = async || {
+        let text = status::get(&cluster.addresses(0).http, "/restart-risk").await?;
+        Ok(text.contains("no_quorum").then_some(()))
+    };
+    status::poll(WAIT_MAX, is_at_risk).await?;
+    let alive = client.query("SELECT count(*) FROM system.nodes WHERE alive").await?;
+    assert_eq!(alive.integer_rows::<1>()?, [[3]]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_nodes_work_and_report_no_fault_tolerance() {
     let cluster = Cluster::start(2, &[]).await.unwrap();
     for node in cluster.running() {

@@ -15,6 +15,13 @@ impl Cluster {
         !self.unlinked.read().contains(&node)
     }
 
+    /// Returns the [live](Cluster::alive) members whose links are neither broken nor silent. The
+    /// catalog learns of a failure only seconds after the links do.
+    pub fn reachable(&self) -> BTreeSet<NodeId> {
+        let silent = self.silent.borrow().clone();
+        self.alive().difference(&silent).copied().filter(|node| self.is_linked(*node)).collect()
+    }
+
     /// Records whether the link to a node is delivering messages.
     pub fn set_linked(&self, node: NodeId, is_linked: bool) {
         let mut unlinked = self.unlinked.write();

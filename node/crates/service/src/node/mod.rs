@@ -276,7 +276,7 @@ impl Node {
         }
         let risks = held.chunks(1).flat_map(|held| {
             // A damaged replica does not count as a copy.
-            let mut intact = self.cluster.alive();
+            let mut intact = self.cluster.reachable();
             intact.retain(|node| !self.cluster.is_damaged(held[0].group, *node));
             risk::of_stopping(self.cluster.me(), &intact, held)
         });
