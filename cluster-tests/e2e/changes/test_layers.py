@@ -56,6 +56,32 @@ class Case(unittest.TestCase):
         self.assertCountEqual(once_available(lambda: self.sql(f"TABLE {view}")), rows)
 
 
+class Chains(Case):
+    def test_the_longest_chain_is_readable_after_it_is_compiled_again(self):
+        self.start()
+        self.order()
+        chains = {
+            "plain": ("VIEW", "id + 1"),
+            "stored": ("MATERIALIZED VIEW", "id + 1"),
+            "ranked": ("MATERIALIZED VIEW", "max(id) + 1"),
+        }
+        for name, (kind, column) in chains.items():
+            self.sql(f"CREATE {kind} {name}1 AS SELECT max(id) AS id FROM orders")
+            over = f"CREATE {kind} {name}{{}} AS SELECT {column} AS id FROM {name}{{}}"
+            for level in range(2, 65):
+                self.sql(over.format(level, level - 1))
+            self.assertIn("nested more than 64 deep", self.node.error(over.format(65, 64)))
+
+        # A replacement counts the levels of its readers too.
+        self.sql("CREATE VIEW ids AS SELECT id FROM orders")
+        deeper = "CREATE OR REPLACE VIEW plain1 AS SELECT max(id) AS id FROM ids"
+        self.assertIn("nested more than 64 deep", self.node.error(deeper))
+
+        self.sql("ALTER STREAM orders ADD COLUMN note TEXT")
+        for name in chains:
+            self.assert_rows(f"{name}64", (66,))
+
+
 class Dataflows(Case):
     def layer(self, retention="forever"):
         self.start(retention)

@@ -48,8 +48,8 @@ use crate::views::explain::{self, ExplainRow};
 use crate::views::placeholder::{Placeholder, PlaceholderKind, stored_scan};
 use crate::views::validation;
 
-/// Maximum nesting depth of views.
-const DEPTH_MAX: usize = 16;
+/// The maximum length of a chain of views. It bounds the recursion of the compiler.
+pub(crate) const DEPTH_MAX: usize = 64;
 
 /// Compiles view definitions. It is cheap to clone.
 ///

@@ -20,6 +20,7 @@ mod maintenance;
 mod measures;
 mod mixed_sources;
 mod named_keys;
+mod nesting;
 mod new_columns;
 mod readers;
 pub(crate) mod shards;
@@ -162,6 +163,7 @@ pub(crate) async fn create_view(
         change_log::check_columns(&compiled.schema)?;
     }
     record_plan(&mut definition, &compiled);
+    nesting::check(&definition, &views)?;
     if !maintenance::scans_at_each_read(&definition, &compiled, &views) {
         let trial = maintenance::on_trial(&definition, &compiled);
         let read = context.query_companion(&trial, &catalog, &views).unwrap_or(trial);
@@ -182,7 +184,7 @@ pub(crate) async fn create_view(
         change_log::keep_implicit(&mut definition, &entry.current.definition);
         let known = context.compiler.compiled(&entry.current, &catalog, &views)?;
         let is_materialized = entry.current.definition.materialized;
-        check_replaced(&definition, &compiled, is_materialized, &views)?;
+        check_replaced(&definition, is_materialized)?;
         readers::check_columns(context, &definition, &compiled, &known, &views)?;
         policies::check_policies_allow_replacement(
             context,
@@ -495,26 +497,14 @@ fn check_constant(context: &Context, compiled: &CompiledView) -> Result<(), SqlE
     Ok(())
 }
 
-/// Rejects a replacement that changes the kind of view or creates a cycle.
-fn check_replaced(
-    definition: &ViewDefinition,
-    compiled: &CompiledView,
-    is_materialized: bool,
-    views: &ViewCatalog,
-) -> Result<(), SqlError> {
+/// Rejects a replacement that changes the kind of view.
+fn check_replaced(definition: &ViewDefinition, is_materialized: bool) -> Result<(), SqlError> {
     let name = &definition.name;
     if is_materialized != definition.materialized {
         return Err(SqlError::invalid(format!(
             "\"{name}\" is {}: drop it first",
             if is_materialized { "a materialized view" } else { "a plain view" }
         )));
-    }
-    let mut below: Vec<&String> = compiled.reads.iter().collect();
-    while let Some(read) = below.pop() {
-        if read == name {
-            return Err(SqlError::invalid(format!("view \"{name}\" would read itself")));
-        }
-        below.extend(views.get(read).into_iter().flat_map(|entry| &entry.current.definition.reads));
     }
     Ok(())
 }
