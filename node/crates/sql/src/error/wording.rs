@@ -25,6 +25,14 @@ enum Class {
 
 const FUNCTIONS: &[Rule] = &[
     (
+        concat!(
+            r"Invalid function '(?<value>row_number|rank|dense_rank|percent_rank|cume_dist|ntile",
+            r"|lag|lead)'"
+        ),
+        Invalid(SqlState::WindowingError),
+        "window function {value} requires an OVER clause",
+    ),
+    (
         r"Invalid function '(?<value>.*)'\.\s+Did you mean '(?<other>.*)'",
         UnknownFunction,
         "function \"{value}\" does not exist; did you mean \"{other}\"?",
