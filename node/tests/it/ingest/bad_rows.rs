@@ -31,6 +31,18 @@ fn a_wrong_event_is_named_and_nothing_of_its_batch_comes_in() {
 }
 
 #[test]
+fn a_row_that_exceeds_a_message_is_loaded() {
+    let loader = Loader::start();
+    loader.node.sql("CREATE STREAM s (n BIGINT, note TEXT)");
+    let rows = format!("1,a\n2,{}\n3,b\n", "y".repeat(5_000_000));
+    // The second file is a large load.
+    for copies in [1, 3] {
+        loader.ingest(&["s", &loader.file("a.csv", format!("n,note\n{}", rows.repeat(copies)))]);
+    }
+    assert_eq!(loader.rows("SELECT count(*), sum(length(note)) FROM s"), "12,20000008\n");
+}
+
+#[test]
 fn a_dry_run_lists_bad_rows_and_stores_nothing() {
     let loader = Loader::start();
     loader.node.sql("CREATE STREAM s (n BIGINT, note TEXT)");

@@ -177,8 +177,7 @@ impl<S: RowSource> Batches<S> {
     }
 
     /// Takes up to `wanted` buffered rows and halves the batch until it fits the size limit, so the
-    /// boundary depends only on the data. A single oversized row is sent anyway, for the node to
-    /// reject.
+    /// boundary depends only on the data. A single oversized row is a batch of its own.
     fn take_fitting(&mut self, wanted: u64) -> (RecordBatch, Bytes) {
         let mut batch = self.take(wanted.min(self.available()));
         let mut encoded = encode(&batch);

@@ -48,7 +48,7 @@ pub async fn append(
         && args.rate.is_none()
         && !target.schema.is_table();
     let input = Input::new(files, target.schema);
-    let appender = Appender::new(client, &target.name, producer);
+    let appender = Appender::new(client, &target.name, producer).sending_parts();
     let appender = if is_load { appender.loading() } else { appender };
     // Only a load leaves more partial batches than a partition remembers.
     let partial_load = last_partial
@@ -276,7 +276,7 @@ impl Run {
                 let rows = self.batches.input().describe_rows(first, end);
                 let acked = format_count(self.progress.tally().events);
                 Err(CliError::Failed(format!(
-                    "{rows} (the first is row 0): {}; {acked} earlier events were appended",
+                    "{rows}, which the node counts from 0: {}; {acked} earlier events were appended",
                     failed.reason
                 )))
             }
