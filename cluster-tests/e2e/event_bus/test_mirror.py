@@ -3,10 +3,11 @@
 import itertools
 import os
 import shutil
+import socket
+import struct
 import tempfile
 import time
 
-from alluvium_client import Client
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 from federation.servers import until
@@ -33,6 +34,17 @@ def contents(servers, topic):
         (it.partition(), it.offset(), it.key(), it.value(), it.headers(), it.timestamp())
         for it in consume(servers, topic)
     ]
+
+
+def earliest_offset(node, topic):
+    """Sends ListOffsets for partition 0 to one node. A client would ask the partition's leader."""
+    request = struct.pack(">hhihiih", 2, 1, 1, 0, -1, 1, len(topic)) + topic.encode()
+    request += struct.pack(">iiq", 1, 0, -2)
+    with socket.create_connection(node.kafka.split(":"), 60) as connection:
+        connection.sendall(len(request).to_bytes(4) + request)
+        with connection.makefile("rb") as responses:
+            response = responses.read(int.from_bytes(responses.read(4)))
+    return int.from_bytes(response[-8:], signed=True)
 
 
 class Mirror(Case):
@@ -82,10 +94,7 @@ class Mirror(Case):
         reader = self.member(first, "reader")
         self.addCleanup(reader.close)
         self.assertEqual(reader.get_watermark_offsets(TopicPartition("trimmed", 0), 30), (30, 50))
-        for node in nodes:
-            with Client(node.client) as client, client.consume("trimmed") as consumer:
-                events = next(consumer)
-                self.assertEqual((events.missed, events.frontier.offsets), ((), {0: 30}))
+        self.assertEqual([earliest_offset(node, "trimmed") for node in nodes], [30, 30, 30])
 
     def test_remote_storage_needs_a_tier(self):
         options = "(topic_settings = 'remote.storage.enable=true')"
