@@ -68,7 +68,8 @@ pub mod opentelemetry {
     }
 }
 
-/// The metadata key with which an `AppendStream` call announces batches in parts.
+/// The metadata key with which an `AppendStream` call announces batches in parts. A node that
+/// joins them repeats it in the headers of its response.
 pub const BATCH_PARTS_HEADER: &str = "alluvium-batch-parts";
 
 /// The metadata key with which an `AppendStream` call announces a large load.

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use alluvium_proto::v1;
+use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
@@ -116,6 +117,8 @@ pub struct Appender {
 struct Call {
     requests: mpsc::Sender<v1::AppendRequest>,
     responses: tonic::Streaming<v1::AppendStreamResponse>,
+    /// True if the node has confirmed that it joins the parts of a batch.
+    takes_parts: bool,
 }
 
 impl Client {
@@ -179,7 +182,7 @@ impl Appender {
     }
 
     /// Sends an Arrow batch above 4 MiB in several messages, so that a row can be as
-    /// large as SQL allows.
+    /// large as SQL allows. A node of an earlier release gets it whole.
     #[must_use]
     pub fn sending_parts(self) -> Appender {
         Appender { sends_parts: true, ..self }
@@ -205,17 +208,11 @@ impl Appender {
             || LOAD_WINDOW_BYTES <= bytes.sum()
     }
 
-    /// Returns the messages of a batch.
-    fn messages(&self, batch: &Batch, rows: &Rows) -> Vec<v1::AppendRequest> {
+    /// Returns the messages of a batch, for a node that takes parts or not.
+    fn messages(&self, batch: &Batch, rows: &Rows, takes_parts: bool) -> Vec<v1::AppendRequest> {
         use v1::append_request::Rows::ArrowIpc;
         let whole = self.request(batch, rows);
-        let parted_sizes = PARTED_FROM_BYTES..=PARTS_MAX * PART_BYTES;
-        let bytes = match rows {
-            Rows::ArrowIpc(bytes) if self.sends_parts && parted_sizes.contains(&bytes.len()) => {
-                bytes
-            }
-            Rows::ArrowIpc(_) | Rows::Json(_) => return vec![whole],
-        };
+        let Some(bytes) = self.parted(rows).filter(|_| takes_parts) else { return vec![whole] };
 
         // Two messages without rows enclose the parts.
         let mut messages = vec![v1::AppendRequest { rows: None, ..whole }];
@@ -225,6 +222,13 @@ impl Appender {
         }
         messages.push(v1::AppendRequest::default());
         messages
+    }
+
+    /// Returns the bytes of a batch that should be sent in parts.
+    fn parted<'a>(&self, rows: &'a Rows) -> Option<&'a Bytes> {
+        let Rows::ArrowIpc(bytes) = rows else { return None };
+        let parted_sizes = PARTED_FROM_BYTES..=PARTS_MAX * PART_BYTES;
+        (self.sends_parts && parted_sizes.contains(&bytes.len())).then_some(bytes)
     }
 
     /// Returns a watch on the error that is being retried, such as an unreachable or overloaded
@@ -253,15 +257,17 @@ impl Appender {
     /// Fails if a batch is rejected permanently, or if none is acknowledged for about a minute.
     pub async fn append(&mut self, batch: Batch, rows: Rows) -> Result<Option<Ack>, AppendFailed> {
         let ack = if self.is_window_full() { self.next_ack().await? } else { None };
-        let messages = self.messages(&batch, &rows);
-        self.waiting.push_back((batch, rows));
         if let Some(call) = &self.call {
             // If the call has ended, its response stream has the error, and the next call resends
             // this batch.
-            for message in messages {
+            for message in self.messages(&batch, &rows, call.takes_parts) {
                 let _ = call.requests.try_send(message);
             }
-        } else if let Err(reason) = self.open().await {
+        }
+        self.waiting.push_back((batch, rows));
+        if self.call.is_none()
+            && let Err(reason) = self.open().await
+        {
             self.wait_or_fail(reason).await?;
         }
         Ok(ack)
@@ -315,10 +321,12 @@ impl Appender {
         let window =
             if self.is_load { alluvium_proto::LOAD_WINDOW_BATCHES } else { WINDOW_BATCHES };
         let (requests, queued) = mpsc::channel((window + 1) * (PARTS_MAX + 2));
-        for (batch, rows) in &self.waiting {
-            for message in self.messages(batch, rows) {
-                requests.try_send(message).expect("the channel holds a whole window");
-            }
+
+        // The batches before the first large one need not wait for the node's headers.
+        let whole_count =
+            self.waiting.iter().take_while(|(_, rows)| self.parted(rows).is_none()).count();
+        for (batch, rows) in self.waiting.range(..whole_count) {
+            requests.try_send(self.request(batch, rows)).expect("the channel holds a whole window");
         }
         let mut request = tonic::Request::new(ReceiverStream::new(queued));
         let headers = [
@@ -330,7 +338,15 @@ impl Appender {
         }
         let response = self.client.ingest().append_stream(request).await;
         let response = response.map_err(|status| self.client.node.unanswered(&status))?;
-        self.call = Some(Call { requests, responses: response.into_inner() });
+
+        let takes_parts = response.metadata().contains_key(alluvium_proto::BATCH_PARTS_HEADER);
+        for (batch, rows) in self.waiting.range(whole_count..) {
+            for message in self.messages(batch, rows, takes_parts) {
+                // If the call has ended, its response stream has the error.
+                let _ = requests.try_send(message);
+            }
+        }
+        self.call = Some(Call { requests, responses: response.into_inner(), takes_parts });
         Ok(())
     }
 

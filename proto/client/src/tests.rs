@@ -69,7 +69,7 @@ impl FakeNode {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap().to_string();
         let server = tonic::transport::Server::builder()
-            .add_service(IngestServer::new(self.clone()))
+            .add_service(IngestServer::new(self.clone()).max_decoding_message_size(16 << 20))
             .add_service(QueryServer::new(self.clone()));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         Client::connect(&addr).await.unwrap()
@@ -413,4 +413,20 @@ async fn changes_carry_the_frontier_to_resume_from() {
     // A subscription never ends normally.
     let error = changes.next().await.unwrap_err();
     assert_matches!(error, ClientError::Broken { .. }, "{error}");
+}
+
+/// The fake node is like a release without parts whose `message_bytes` was raised.
+#[tokio::test]
+async fn a_large_batch_goes_whole_to_a_node_that_takes_no_parts() {
+    let node = FakeNode::with(&[React::Take, React::Break]);
+    let client = node.serve().await;
+    let life = client.open_producer("p", "s").await.unwrap();
+    let mut appender = Appender::new(&client, "s", life).sending_parts();
+    for (sequence, count) in (0..).zip([1, 700_000, 1]) {
+        let batch = Batch { sequence, position: sequence + 1, event_count: count as u64 };
+        let rows = Rows::ArrowIpc(numbers_on_the_wire(count));
+        appender.append(batch, rows).await.unwrap();
+    }
+    while appender.next_ack().await.unwrap().is_some() {}
+    assert_eq!(*node.held.lock().unwrap(), [1, 2, 3]);
 }

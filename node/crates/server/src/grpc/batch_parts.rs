@@ -10,7 +10,8 @@ use alluvium_proto::v1::append_request::Rows;
 use alluvium_runtime::ingest::ClientRows;
 use alluvium_service::node::Node;
 use tokio::sync::Semaphore;
-use tonic::{Request, Status, Streaming};
+use tonic::metadata::MetadataValue;
+use tonic::{Request, Response, Status, Streaming};
 
 use super::convert::{self, AppendCall};
 
@@ -30,6 +31,12 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) fn are_announced<T>(request: &Request<T>) -> bool {
     let value = request.metadata().get(alluvium_proto::BATCH_PARTS_HEADER);
     value.and_then(|value| value.to_str().ok()) == Some("true")
+}
+
+/// Tells the client that it may send batches in parts.
+pub(super) fn confirm<T>(response: &mut Response<T>) {
+    let value = MetadataValue::from_static("true");
+    response.metadata_mut().insert(alluvium_proto::BATCH_PARTS_HEADER, value);
 }
 
 /// Takes one of the node's places for a batch in parts.

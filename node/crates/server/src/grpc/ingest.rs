@@ -101,18 +101,23 @@ impl Ingest for IngestService {
         let window = if is_load { alluvium_proto::LOAD_WINDOW_BATCHES } else { WINDOW_BATCHES };
         let (responses, taken) = mpsc::channel(window);
         let (started, pending) = mpsc::channel(window);
+        let has_parts = batch_parts::are_announced(&request);
         let context = CallContext {
             requester: requester(&request),
             routing: routing(&request),
             traceparent: traceparent(&request).map(str::to_owned),
-            has_parts: batch_parts::are_announced(&request),
+            has_parts,
             joining: Arc::clone(&self.joining),
             load: is_load.then(|| LoadGroup::new(self.node.appends.pending_bytes_max())),
         };
         let node = self.node.clone();
         tokio::spawn(read_batches(node.clone(), context, request.into_inner(), responses, started));
         tokio::spawn(acknowledge_batches(node, pending));
-        Ok(Response::new(Box::pin(ReceiverStream::new(taken))))
+        let mut response = Response::new(Box::pin(ReceiverStream::new(taken)) as ResponseStream);
+        if has_parts {
+            batch_parts::confirm(&mut response);
+        }
+        Ok(response)
     }
 }
 
