@@ -16,8 +16,8 @@ use std::path::Path;
 use alluvium_core::ids::{GroupId, Index};
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB,
-    DBCompressionType, DBPinnableSlice, DBRawIterator, DBRecoveryMode, DataBlockIndexType, Env,
-    FlushOptions, Options, ReadOptions, ReadTier, WriteBatch, WriteBufferManager, WriteOptions,
+    DBCompressionType, DBPinnableSlice, DBRawIterator, DBRecoveryMode, Env, FlushOptions, Options,
+    ReadOptions, ReadTier, WriteBatch, WriteBufferManager, WriteOptions,
 };
 
 use self::log_tail::Access;
@@ -594,7 +594,6 @@ fn open_state(
     memtable_bytes: usize,
 ) -> Result<DB, StoreError> {
     let mut tables = table_options(cache, STATE_BLOCK_BYTES);
-    tables.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
     // The whole index or filter of a large file would not stay in a shard of the cache, and every
     // lookup would then read it again.
     tables.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
@@ -614,7 +613,8 @@ fn open_state(
     ));
     let mut state = state.expect("valid RocksDB options");
     state.set_block_based_table_factory(&tables);
-    // The memtables have no Bloom filter, which would hash every key. A key can hold a whole row.
+    // A key can hold a whole row, so hashing it is costly. The memtables therefore have no Bloom
+    // filter, and the blocks no hash index.
     state.set_write_buffer_size(memtable_bytes);
     state.set_max_write_buffer_number(3);
     state.set_compression_type(DBCompressionType::Lz4);
