@@ -1,7 +1,6 @@
 //! PostgreSQL's joins, subqueries and table functions.
 
 mod as_of;
-mod byte_frames;
 mod calls;
 mod clauses;
 mod conditions;
@@ -11,6 +10,7 @@ mod inserted_values;
 pub(crate) mod list_items;
 mod null_safe_keys;
 mod ordering;
+mod peer_frames;
 mod percentiles;
 mod precedence;
 mod quantified;
@@ -86,5 +86,5 @@ fn before_coercion(plan: LogicalPlan, state: &SessionState) -> Result<LogicalPla
     let plan = as_of::rewrite(system_time::rewrite(plan)?, state)?;
     let plan = subqueries::rewrite(ordering::rewrite(plan)?, state)?;
     let plan = quantified::bind_extremes(plan, state)?;
-    byte_frames::rewrite(rows::rewrite(quantified::unwrap_conditions(plan)?)?)
+    peer_frames::rewrite(rows::rewrite(quantified::unwrap_conditions(plan)?)?)
 }

@@ -20,6 +20,7 @@ const CASES: &[(&str, &str, Option<usize>)] = &[
     ("SELECT id, count(*) FROM t", "42803", Some(8)),
     ("SELECT s FROM t WHERE id + id", "42804", None),
     ("SELECT s FROM t WHERE rank() OVER () > 1", "42P20", None),
+    ("SELECT count(*) OVER (ORDER BY ts::time RANGE '1 hour' PRECEDING) FROM t", "0A000", None),
     ("SELECT id / 0 FROM t", "22012", None),
     ("SELECT id + 9223372036854775807 FROM t", "22003", None),
     ("SELECT s::int FROM t", "22P02", None),
