@@ -13,9 +13,15 @@ const GROUPS: u64 = 100_000;
 const COLUMNS: &str = "(at TIMESTAMPTZ, id BIGINT, kind TEXT, amount BIGINT)";
 const ACCOUNTS: &str =
     "CREATE TABLE accounts (id BIGINT PRIMARY KEY, balance BIGINT NOT NULL, name TEXT)";
+const ORDERS: &str = "CREATE TABLE orders (id BIGSERIAL PRIMARY KEY, account BIGINT NOT NULL, \
+     amount BIGINT CHECK (amount >= 0), state TEXT DEFAULT 'new', at TIMESTAMPTZ DEFAULT now())";
 const RANKING: &str = "CREATE INDEX ON scores (total DESC, id)";
-const STATEMENTS: [(&str, &str); 6] = [
+const STATEMENTS: [(&str, &str); 7] = [
     ("one-row `INSERT`", "INSERT INTO clicks VALUES (now(), :id, 'click', :id);"),
+    (
+        "`INSERT` into a table with a sequence, defaults and a check",
+        "INSERT INTO orders (account, amount) VALUES (:id, :id) RETURNING id;",
+    ),
     ("one row of a view", postgres::READ),
     ("top 10 of a view", "SELECT id, total FROM scores ORDER BY total DESC, id LIMIT 10;"),
     ("`SELECT` by key", "SELECT id, balance, name FROM accounts WHERE id = :id;"),
@@ -52,6 +58,7 @@ pub async fn run(options: &PreparedOptions) -> Result<()> {
         &format!("CREATE TABLE clicks {COLUMNS}"),
         "CREATE TABLE scores AS SELECT id, total FROM by_id",
         RANKING,
+        ORDERS,
         ACCOUNTS,
         &fill,
         "VACUUM ANALYZE",
@@ -68,6 +75,7 @@ pub async fn run(options: &PreparedOptions) -> Result<()> {
         "SELECT count(*) FROM by_id",
         "CREATE MATERIALIZED VIEW scores AS SELECT id, sum(n) AS total FROM counted GROUP BY id",
         RANKING,
+        ORDERS,
         ACCOUNTS,
         &fill,
         "SELECT count(*) FROM accounts",
