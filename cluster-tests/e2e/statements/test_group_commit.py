@@ -93,6 +93,29 @@ class GroupCommit(case.Case):
         self.assertEqual(Counter(found), Counter([*range(1, 37), *["57014"] * 36]))
         self.assertEqual(self.node.sql("SELECT n FROM t WHERE id = 1"), [(0,)])
 
+    def check_serial_keys(self):
+        self.node.sql("""CREATE TABLE orders (id SERIAL PRIMARY KEY, n INT CHECK (0 <= n))
+            WITH (partitions = 1)""")
+        self.node.sql("INSERT INTO orders VALUES (100, 0)")
+
+        def insert(session, client, _):
+            text = "INSERT INTO orders (n) VALUES (%s) RETURNING id"
+            found = outcome(session, text, -1 if client == 0 else 1)
+            if isinstance(found, int):
+                self.assertEqual(outcome(session, "SELECT currval('orders_id_seq')"), found)
+            return found
+
+        # Each statement draws one value, even if its key is taken and it must then run alone.
+        before = metric(self.node, "transactions_committed_total")
+        found = self.crowd(insert)
+        keys = [key for key in found if isinstance(key, int)]
+        self.assertLess(metric(self.node, "transactions_committed_total") - before, len(keys))
+        self.assertEqual(found.count("23514"), 12)
+        self.assertLessEqual(len(found) - len(keys) - 12, found.count("23505"))
+        self.assertEqual(self.node.sql("SELECT last_value FROM orders_id_seq"), [(len(found),)])
+        stored = self.node.sql("SELECT id FROM orders WHERE n = 1 ORDER BY id")
+        self.assertEqual(stored, [(key,) for key in sorted(keys)])
+
     def test_no_write_fails_while_other_columns_change(self):
         self.start(1)
         changes = ["ADD COLUMN a INT", "RENAME COLUMN a TO b", "DROP COLUMN b"] * 5
@@ -120,6 +143,7 @@ class GroupCommit(case.Case):
         self.check_hot_key()
         self.check_conflicts()
         self.check_locked_row()
+        self.check_serial_keys()
         rows = self.node.sql("SELECT * FROM t ORDER BY id")
         with killed(self.node):
             pass

@@ -410,6 +410,93 @@ class PointPlans(case.Case):
             self.assertGreater(min(counts.values()), 100)
             self.compare(f"SELECT * FROM {name} ORDER BY id, kind", [()])
 
+    def test_defaults_that_vary(self):
+        columns = """token UUID DEFAULT gen_random_uuid(), at TIMESTAMPTZ DEFAULT now(),
+            local TIMESTAMP DEFAULT CURRENT_TIMESTAMP, n INT NOT NULL CHECK (n > 0)"""
+        self.start(
+            1,
+            OBJECTS[0],
+            f"CREATE TABLE orders (id SMALLSERIAL PRIMARY KEY, {columns})",
+            f"CREATE STREAM visits (id BIGSERIAL, {columns})",
+        )
+        for name, returned in [("orders", "RETURNING id, n"), ("visits", "")]:
+            # A row that breaks a rule uses up one value of the sequence.
+            runs = [(1,), (2,), (0,), (3,), (None,), (4,)]
+            statements = [
+                (f"INSERT INTO {name} (n) VALUES (%s) {returned}", runs),
+                (f"INSERT INTO {name} (id, at, n) VALUES (DEFAULT, DEFAULT, %s) {returned}", runs),
+            ]
+            self.check(statements)
+            with self.transaction():
+                self.check([(text, [(5,), (6,)]) for text, _ in statements])
+            self.compare("SELECT lastval()", [()])
+            self.compare(f"SELECT id, n FROM {name} ORDER BY id", [()])
+            summary = f"""SELECT count(DISTINCT token) = count(*),
+                bool_and(token::text ~ '^.{{14}}4.{{4}}[89ab]'),
+                bool_and(now() - at BETWEEN INTERVAL '0' AND INTERVAL '1 hour'),
+                bool_and(localtimestamp - local BETWEEN INTERVAL '0' AND INTERVAL '1 hour')
+                FROM fast.{name}"""
+            self.assertEqual(self.node.sql(summary), [(True,) * 4])
+
+        self.define("SELECT setval('orders_id_seq', 32765)")
+        self.compare("INSERT INTO orders (n) VALUES (%s) RETURNING id, n", [(1,)] * 4)
+
+    def test_unique_values_that_stay_or_change(self):
+        self.start(
+            1,
+            OBJECTS[0],
+            "CREATE TABLE people (id INT PRIMARY KEY, mail TEXT UNIQUE, visits INT)",
+            "CREATE TABLE seats (id INT PRIMARY KEY, place INT, taken INT)",
+            "CREATE UNIQUE INDEX ON seats (place) WHERE taken = 1",
+            "INSERT INTO people VALUES (1, 'a', 0), (2, 'b', 0), (3, 'c', 0)",
+            "INSERT INTO seats VALUES (1, 7, 0), (2, 7, 0)",
+        )
+        self.check(
+            [
+                ("UPDATE people SET visits = visits + 1 WHERE id = %s RETURNING *", KEYS),
+                ("DELETE FROM people WHERE id = %s", [(9,), (3,)]),
+                ("UPDATE people SET mail = %s WHERE id = %s", [("d", 1), ("d", 2), ("c", 2)]),
+                ("UPDATE seats SET taken = %s WHERE id = %s", [(1, 1), (1, 2), (0, 1), (1, 2)]),
+            ]
+        )
+        self.compare("SELECT * FROM people, seats ORDER BY people.id, seats.id", [()])
+
+    def test_a_long_block_with_savepoints(self):
+        """The events of a block are values at first, and batches from the 65th on."""
+        self.start(1, *OBJECTS)
+        choose = random.Random(57).choice
+        statements = [
+            f"{UPSERT} a = t.a + 100 RETURNING *",
+            f"UPDATE t SET b = b + %s {BY_KEY} RETURNING *",
+        ]
+        append = "INSERT INTO events (id) VALUES (%s)"
+
+        def run(text):
+            for session in self.sessions:
+                session.connection.execute(text)
+
+        def write(count):
+            for _ in range(count):
+                self.compare(choose(statements), [(choose(range(1, 9)),) * 2])
+                self.compare(append, [(count,)])
+            self.compare(f"DELETE FROM t {BY_KEY}", [(choose(range(1, 9)),)])
+
+        def read():
+            self.compare(SELECT, [(key,) for key in range(1, 9)])
+
+        with self.transaction():
+            for count in (3, 70, 10, 70):
+                write(count)
+                run("SAVEPOINT s")
+                write(73 - count)
+                read()
+                run("ROLLBACK TO s")
+                read()
+            self.compare("SELECT * FROM t ORDER BY id", [()])
+            self.assertGreater(self.compare(statements[0], [(1, 1)] * 2), 0)
+        read()
+        self.compare("SELECT id FROM events ORDER BY _offset", [()])
+
     def test_groups_of_each_type(self):
         columns = ", ".join(f"{name} {column[0]}" for name, column in PLAIN.items())
         self.start(1, OBJECTS[0], f"CREATE STREAM log (id INT, {columns}) WITH (partitions = 2)")

@@ -522,16 +522,16 @@ impl DataflowCopy {
         self.read_table(plan, |upsert, node| upsert.row(&*self.store, node, key).ok())
     }
 
-    /// Like [`DataflowCopy::row`], for a table whose own columns are all plain. Returns their
-    /// values.
+    /// Like [`DataflowCopy::row`], but returns the values of the first `width` columns, which must
+    /// be plain.
     #[must_use]
     pub fn values(
         &self,
         plan: &DataflowPlan,
         key: &[Value],
+        width: usize,
     ) -> Option<(Option<Vec<Value>>, Frontier)> {
         let key = row_format::encode_key(key)?;
-        let width = plan.streams[0].definition.schema.own_columns().len();
         self.read_table(plan, |upsert, node| {
             let Some(row) = upsert.encoded_row(&*self.store, node, &key).ok()? else {
                 return Some(None);

@@ -31,6 +31,14 @@ impl Uuid {
         rest.is_empty().then_some(Uuid(bytes))
     }
 
+    /// Returns the UUID of version 4 that has 122 of some random bits.
+    pub fn version_4(random: u128) -> Uuid {
+        let mut bytes = random.to_be_bytes();
+        bytes[6] = bytes[6] & 0x0f | 0x40;
+        bytes[8] = bytes[8] & 0x3f | 0x80;
+        Uuid(bytes)
+    }
+
     /// Reads the binary form, which has exactly 16 bytes.
     pub fn from_bytes(bytes: &[u8]) -> Option<Uuid> {
         bytes.try_into().ok().map(Uuid)

@@ -190,6 +190,13 @@ pub fn called(default: &str) -> impl Iterator<Item = String> {
     })
 }
 
+/// Returns the argument of `nextval`, if a stored default is one such call and nothing else.
+#[must_use]
+pub fn sole_argument(default: &str) -> Option<&str> {
+    let argument = default.strip_prefix(CALL_START)?.strip_suffix(CALL_END)?;
+    (!argument.contains('\'')).then_some(argument)
+}
+
 /// Returns a stored default as PostgreSQL prints it, without the schemas of the search path.
 #[must_use]
 pub fn shown(default: &str, is_on_path: &dyn Fn(&str) -> bool) -> String {

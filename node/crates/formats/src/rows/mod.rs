@@ -62,8 +62,8 @@ pub use self::intake::{
 pub use self::interval::interval;
 pub use self::ipc::{MessageValidator, decode_ipc, decode_ipc_joined, read_ipc, read_parted_ipc};
 pub use self::items::{ROW_ITEMS_MAX, item_count};
-pub(crate) use self::json::parts as json_parts;
 pub use self::json::{decode_json, decode_json_joined, is_json};
+pub(crate) use self::json::{is_json_value, parts as json_parts};
 pub use self::names::{Match, Names};
 pub(crate) use self::payload::own_column_bytes;
 pub use self::payload::{

@@ -1,25 +1,35 @@
-//! Tells which rows of values can be stored without an [`Intake`](crate::rows::Intake).
+//! The rules that a column's type sets for a row of values, as an [`Intake`] applies them.
+//!
+//! [`Intake`]: crate::rows::Intake
 
-use alluvium_core::schema::constraint::Constraint;
-use alluvium_core::schema::{Column, ColumnType, Computed, StreamSchema};
+use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 
 use super::{Value, row_bytes};
-use crate::columns::log_type;
-use crate::rows::{BATCH_BYTES_MAX, is_padded_key};
+use crate::jsonb;
+use crate::rows::{BATCH_BYTES_MAX, is_json_value, is_padded_key};
 
-/// Returns true if an intake would neither change nor refuse a row that [`is_complete`] accepts,
-/// takes no default, and has each value in its canonical form.
+/// Returns true if a column checks or changes the texts that it is given.
 #[must_use]
-pub fn has_plain_rules(schema: &StreamSchema) -> bool {
-    let is_plain = |column: &Column| {
-        super::is_plain(&log_type(&column.column_type))
-            && !matches!(column.column_type, ColumnType::Json | ColumnType::Jsonb)
-            && !matches!(column.options.computed, Some(Computed::Generated(_)))
-            && !is_padded_key(column)
-    };
-    schema.input().dead_letters.is_none()
-        && !schema.constraints().iter().any(Constraint::is_enforced)
-        && schema.own_columns().iter().all(is_plain)
+pub fn has_canonical_form(column: &Column) -> bool {
+    matches!(column.column_type, ColumnType::Json | ColumnType::Jsonb) || is_padded_key(column)
+}
+
+/// Gives a value the form in which a column stores it. Returns false if the column refuses it.
+#[must_use]
+pub fn canonicalize(column: &Column, value: &mut Value) -> bool {
+    let Value::Text(text) = value else { return true };
+    match column.column_type {
+        ColumnType::Json => is_json_value(text),
+        ColumnType::Jsonb => {
+            is_json_value(text) && jsonb::normalize(text).map(|normal| *text = normal).is_ok()
+        }
+        _ => {
+            if is_padded_key(column) {
+                text.truncate(text.trim_end_matches(' ').len());
+            }
+            true
+        }
+    }
 }
 
 /// Returns true if a row has a value in each column that is NOT NULL, and fits into a batch.

@@ -56,7 +56,7 @@ impl Context {
         self.sequences_with(self.rights())
     }
 
-    fn sequences_with(&self, rights: Rights) -> Arc<SessionSequences> {
+    pub(super) fn sequences_with(&self, rights: Rights) -> Arc<SessionSequences> {
         Arc::new(SessionSequences::new(Arc::clone(&self.host), rights, Arc::clone(&self.settings)))
     }
 }

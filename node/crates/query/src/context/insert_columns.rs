@@ -88,15 +88,14 @@ impl Defaulted {
         Defaulted { always, ..Defaulted::default() }
     }
 
-    /// Returns true if one of the defaults draws from a sequence.
-    pub(crate) fn draws(&self, columns: &[Column]) -> bool {
-        self.always.iter().chain(&self.flagged).any(|column| columns[*column].draws())
+    /// Returns the columns that some row leaves to the stream.
+    pub(crate) fn omitted(&self) -> impl Iterator<Item = usize> {
+        self.always.iter().chain(&self.flagged).copied()
     }
 
-    /// Returns true if a row may take a default or a generated value.
-    pub(crate) fn computes(&self, columns: &[Column]) -> bool {
-        let mut omitted = self.always.iter().chain(&self.flagged);
-        omitted.any(|column| columns[*column].options.computed.is_some())
+    /// Returns true if one of the defaults draws from a sequence.
+    pub(crate) fn draws(&self, columns: &[Column]) -> bool {
+        self.omitted().any(|column| columns[column].draws())
     }
 
     /// Marks the rows as stored ones, which are only deleted or copied.

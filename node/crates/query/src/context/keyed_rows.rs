@@ -16,14 +16,11 @@ use alluvium_dataflow::maintainer::ends;
 use alluvium_dataflow::plan::DataflowPlan;
 use alluvium_formats::columns::log_type;
 use alluvium_formats::rows::key_hashes;
-use alluvium_formats::value::{self, Value};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::conform;
-use arrow::array::{
-    Array, ArrayAccessor, ArrayRef, AsArray, NullArray, RecordBatch, make_comparator,
-};
+use arrow::array::{Array, ArrayRef, AsArray, NullArray, RecordBatch, make_comparator};
 use arrow::compute::{SortOptions, cast, concat_batches};
-use arrow::datatypes::{DataType, Int32Type, Int64Type, SchemaRef};
+use arrow::datatypes::{DataType, SchemaRef};
 
 use super::Context;
 use crate::events::Keys;
@@ -37,12 +34,8 @@ pub(crate) const KEYS_MAX: usize = 16;
 /// The most events that are searched for a key. A copy that lags by more had better step.
 const SEARCHED_EVENTS_MAX: u64 = 16_384;
 
-/// The most events by which a stored row may lag before it is worth reading again. A busy copy
-/// normally lags by fewer, and another read finds no newer row unless the copy has stepped.
-const NEAR_EVENTS_MAX: u64 = 1_024;
-
 /// The place of the row that a key has at a frontier.
-enum Latest<'a> {
+pub(super) enum Latest<'a> {
     /// The copy has it, if there is one.
     Stored,
     /// The key has none.
@@ -67,7 +60,8 @@ pub(crate) async fn read(
         Freshness::Linearizable => {
             // The caller reads another node's rows, and pins them itself.
             let is_placed = context.host.slice_count(table.id).is_some();
-            if is_placed && !has_built_copy(context, plan, &keys.columns) {
+            let is_here = |partition| has_built_copy(context, plan, partition);
+            if is_placed && !partition_of(table, &keys.columns).is_some_and(is_here) {
                 return Ok(None);
             }
             let hashes = context.slice_hashes(plan, &keys.columns)?;
@@ -97,18 +91,20 @@ pub(crate) async fn read(
     Ok(Some((rows, frontier)))
 }
 
-/// Returns true if this node has built the copy with the first of some keys.
-fn has_built_copy(context: &Context, plan: &DataflowPlan, keys: &[ArrayRef]) -> bool {
-    let table = &plan.streams[0];
+/// Returns true if this node has built the copy with the rows of a partition.
+pub(super) fn has_built_copy(
+    context: &Context,
+    plan: &DataflowPlan,
+    partition: PartitionNumber,
+) -> bool {
     let count = context.divided_into(plan).unwrap_or(1);
-    partition_of(table, keys).zip(context.host.dataflows()).is_some_and(|(partition, dataflows)| {
-        let slice = Slice { count, partition: PartitionNumber(partition.0 % count) };
-        dataflows.is_built(ViewId::of_table(table.id), slice.shard())
-    })
+    let slice = Slice { count, partition: PartitionNumber(partition.0 % count) };
+    let id = ViewId::of_table(plan.streams[0].id);
+    context.host.dataflows().is_some_and(|dataflows| dataflows.is_built(id, slice.shard()))
 }
 
 /// Returns the row of a key in the copy, which may lag, and the frontier that the copy had applied.
-pub(crate) fn stored_row(
+fn stored_row(
     context: &Context,
     plan: &DataflowPlan,
     key: &[ArrayRef],
@@ -118,7 +114,7 @@ pub(crate) fn stored_row(
 }
 
 /// Calls `read` with the copy that has the rows of a partition, and with its plan.
-fn read_copy<T>(
+pub(super) fn read_copy<T>(
     context: &Context,
     plan: &DataflowPlan,
     partition: PartitionNumber,
@@ -133,68 +129,8 @@ fn read_copy<T>(
     read(&*dataflows.existing_shard(id, slice.shard())?, &*plan.slices.as_ref()?.get(slice).ok()?)
 }
 
-/// Returns the own columns of the row that a key has at `frontier`, if it has one. Returns `None`
-/// if the copy has to step, or a column is not plain.
-pub(crate) async fn values_at(
-    context: &Context,
-    plan: &DataflowPlan,
-    key: &[Value],
-    frontier: &Frontier,
-) -> Option<Option<Vec<Value>>> {
-    let table = &plan.streams[0];
-    let key_columns = || table.definition.partition_by.iter().copied().zip(key);
-    let schema = plan.graph.output.schema();
-    if !key_columns().all(|(column, value)| value.has_type(schema.field(column).data_type())) {
-        return None;
-    }
-    let partition = partition_of_values(table, key)?;
-    let (stored, applied) =
-        read_copy(context, plan, partition, |copy, plan| copy.values(plan, key))?;
-    let (tail, range) = pin_unapplied(context, table, partition, &applied, frontier).await?;
-    let (first_column, first_value) = key_columns().next()?;
-    let find = |events: &RecordBatch, mut rows: Range<usize>| loop {
-        let row = last_row_with(first_value, events.column(first_column), rows.clone())?;
-        if key_columns().skip(1).all(|(column, value)| value.is_at(events.column(column), row)) {
-            return Some(row);
-        }
-        rows.end = row;
-    };
-    Some(match latest(table, &tail, range, |events| Some(move |rows| find(events, rows)))? {
-        Latest::Stored => stored,
-        Latest::Deleted => None,
-        Latest::Event(events, row) => {
-            Some(value::row_of(events, row, event_columns(table).deleted))
-        }
-    })
-}
-
-/// Returns the last of some rows in which a column has a value. The usual types of keys are
-/// compared in place, because a busy table has hundreds of events to search.
-fn last_row_with(value: &Value, column: &dyn Array, mut rows: Range<usize>) -> Option<usize> {
-    fn last<A: ArrayAccessor<Item: PartialEq>>(
-        column: A,
-        value: &A::Item,
-        mut rows: Range<usize>,
-    ) -> Option<usize> {
-        rows.rfind(|row| column.value(*row) == *value && column.is_valid(*row))
-    }
-    match (value, column.data_type()) {
-        (Value::BigInt(it), DataType::Int64) => last(column.as_primitive::<Int64Type>(), it, rows),
-        (Value::Integer(it), DataType::Int32) => last(column.as_primitive::<Int32Type>(), it, rows),
-        (Value::Text(it), DataType::Utf8View) => last(column.as_string_view(), &it.as_str(), rows),
-        _ => rows.rfind(|row| value.is_at(column, *row)),
-    }
-}
-
-/// Returns true if `applied` lacks only a few events of `frontier`.
-pub(crate) fn is_near(applied: &Frontier, frontier: &Frontier) -> bool {
-    frontier.0.iter().all(|(partition, end)| {
-        applied.0.get(partition).is_some_and(|start| *end <= start.advance(NEAR_EVENTS_MAX))
-    })
-}
-
 /// Brings a result of [`stored_row`] to `frontier`. Returns `None` if the tail does not suffice.
-pub(crate) async fn row_at(
+async fn row_at(
     context: &Context,
     plan: &DataflowPlan,
     key: &[ArrayRef],
@@ -225,7 +161,7 @@ pub(crate) async fn row_at(
 
 /// Pins the events of a partition that a copy at `applied` may lack or have in excess of
 /// `frontier`. Also returns the offsets that it may lack.
-async fn pin_unapplied(
+pub(super) async fn pin_unapplied(
     context: &Context,
     table: &Stream,
     partition: PartitionNumber,
@@ -253,11 +189,6 @@ async fn pin_unapplied(
     Some((tail, start..end))
 }
 
-/// Returns the partition of a key, unless one of its values is not plain.
-pub(crate) fn partition_of_values(table: &Stream, key: &[Value]) -> Option<PartitionNumber> {
-    Some(partition_of_hash(value::key_hash(key)?, table.definition.routed_partitions()))
-}
-
 /// Returns the partition of the first of some keys.
 fn partition_of(table: &Stream, keys: &[ArrayRef]) -> Option<PartitionNumber> {
     let definition = &table.definition;
@@ -280,7 +211,7 @@ fn with_type(values: &ArrayRef, data_type: &DataType) -> Option<ArrayRef> {
 /// Finds the row of a key at the end of `range`. The stored one includes the events before its
 /// start, and perhaps later ones of `tail`. `matcher` returns a search for the last row with the
 /// key among some rows of a batch.
-fn latest<'a, Search: Fn(Range<usize>) -> Option<usize>>(
+pub(super) fn latest<'a, Search: Fn(Range<usize>) -> Option<usize>>(
     table: &Stream,
     tail: &'a [TailPin],
     range: Range<Offset>,

@@ -18,6 +18,7 @@ pub(crate) mod functions;
 pub(crate) mod insert_columns;
 mod internal_plans;
 pub(crate) mod keyed_rows;
+pub(crate) mod keyed_values;
 pub(crate) mod listing;
 pub(crate) mod literals;
 pub(crate) mod memory_quota;

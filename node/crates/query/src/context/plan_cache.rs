@@ -308,7 +308,7 @@ impl CachedPlan {
         let mut notices =
             Vec::from_iter(quarantine_notice(&self.view.definition.name, quarantined));
         notices.extend(staging::view_notice(context, &self.view, &[]));
-        QueryResult { schema, batches, as_of, tag: self.tag, notices }
+        QueryResult { schema, batches, values: None, as_of, tag: self.tag, notices }
     }
 }
 
@@ -436,7 +436,7 @@ impl Context {
 
         let stream = execute_stream(physical, planning.context())?;
         let (schema, batches) = output::plain_stream(stream);
-        Ok(QueryResult { schema, batches, as_of, tag, notices })
+        Ok(QueryResult { schema, batches, values: None, as_of, tag, notices })
     }
 
     /// Caches a plan if it is cacheable. `plan` is the unoptimized logical plan.

@@ -9,9 +9,8 @@ use std::sync::Arc;
 
 use alluvium_core::meta::access::{RowCommand, RowsVisible};
 use alluvium_core::schema::ColumnType;
-use alluvium_core::stream::Stream;
+use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns;
-use alluvium_formats::value::rules::{has_plain_rules, is_complete};
 use alluvium_formats::value::{Value, row_bytes};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::names::folded_parts;
@@ -26,7 +25,9 @@ use datafusion::sql::sqlparser::ast::{self, Expr, SetExpr};
 
 use super::appends::Appends;
 use super::insert_columns::Defaulted;
+use super::point::rules::{RowRules, default_value};
 use super::{Context, QueryResult, staging};
+use crate::computed::plain::PlainDefault;
 use crate::output;
 
 /// An `INSERT` into a stream or table, for the parameter types that it was built with.
@@ -37,8 +38,11 @@ pub(crate) struct InsertTemplate {
     schema: SchemaRef,
     /// The type of each column of `schema`, and its cell in each row.
     columns: Vec<(ColumnType, Vec<Cell>)>,
-    /// True if the statement has one row, for which the only rule is NOT NULL.
-    is_plain: bool,
+    /// The defaults that the statement takes, if it has one row and they are all plain.
+    defaults: Option<Vec<(usize, PlainDefault)>>,
+    pub(crate) rules: RowRules,
+    /// True if no policy restricts the caller's new rows.
+    is_unrestricted: bool,
 }
 
 /// The source of a value.
@@ -80,12 +84,35 @@ impl Context {
             columns.push((column_type, cells));
         }
         let visible = self.rights().new_rows(&stream.definition.name, RowCommand::Insert);
-        let is_plain = rows.len() == 1
-            && visible == RowsVisible::All
-            && has_plain_rules(&stream.definition.schema)
-            && !defaulted.computes(own);
-        let schema = Arc::new(Schema::new(fields));
-        Some(InsertTemplate { stream, defaulted, schema, columns, is_plain })
+        Some(InsertTemplate {
+            defaults: self.plain_defaults(&stream, &defaulted).filter(|_| rows.len() == 1),
+            rules: RowRules::new(self, &stream, &|_| true)?,
+            is_unrestricted: visible == RowsVisible::All,
+            schema: Arc::new(Schema::new(fields)),
+            stream,
+            defaulted,
+            columns,
+        })
+    }
+
+    /// Returns the defaults that a statement of one row takes, unless one is not plain.
+    fn plain_defaults(
+        &self,
+        stream: &Arc<Stream>,
+        defaulted: &Defaulted,
+    ) -> Option<Vec<(usize, PlainDefault)>> {
+        let schema = &stream.definition.schema;
+
+        // A dead letter has the row as it was sent.
+        if schema.input().dead_letters.is_some() {
+            return None;
+        }
+        let computed = self.computed.get(&self.base, stream).ok()?;
+        let omitted = defaulted.omitted().map(|index| (index, &schema.columns()[index]));
+        omitted
+            .filter(|(_, column)| column.default_text().is_some())
+            .map(|(index, column)| Some((index, computed.plain_default(index, column)?)))
+            .collect()
     }
 }
 
@@ -103,30 +130,77 @@ impl InsertTemplate {
         context: &Context,
         parameters: &[Parameter],
     ) -> Result<Option<QueryResult>, SqlError> {
-        if context.transaction.is_none()
-            && let Some(row) = self.plain_row(parameters)
-        {
-            context.host.pace(&context.user(), row_bytes(&row)).await;
-            staging::record_direct_write(context);
-            let (frontier, notices) = context.host.append_row(&self.stream, row).await?;
-            let as_of = vec![(self.stream.definition.name.clone(), frontier)];
-            return Ok(Some(QueryResult { notices, ..QueryResult::inserted(1, as_of)? }));
-        }
-        let Some(rows) = self.rows(parameters) else { return Ok(None) };
-        let mut appends = Appends::new(context, &self.stream, self.defaulted.clone());
-        appends.append_all(output::ready(vec![rows])).await?;
+        let (rows, defaulted) = match self.row_with_defaults(context, parameters).await? {
+            Some(mut row) => {
+                if self.is_unrestricted
+                    && self.rules.try_apply(&mut row)
+                    && self.needs_no_warning(context, &row)?
+                {
+                    return self.append_row(context, row).await.map(Some);
+                }
+                (self.rules.batch(&row)?, &self.rules.generated)
+            }
+            None => {
+                let Some(rows) = self.rows(parameters) else { return Ok(None) };
+                (rows, &self.defaulted)
+            }
+        };
+        let mut appends = Appends::new(context, &self.stream, defaulted.clone());
+        Box::pin(appends.append_all(output::ready(vec![rows]))).await?;
         let (count, as_of, notices) = appends.finish();
-        Ok(Some(QueryResult { notices, ..QueryResult::inserted(count, as_of)? }))
+        Ok(Some(QueryResult { notices, ..QueryResult::inserted(count, as_of) }))
     }
 
-    /// Returns the only row of the statement, if it can be stored as it is.
-    pub(crate) fn plain_row(&self, parameters: &[Parameter]) -> Option<Vec<Value>> {
-        let now = self.is_plain.then(|| Utc::now().timestamp_micros())?;
-        let cells = self.columns.iter();
+    /// Returns false if a transaction may have to warn that it cannot hold a row, or that the row
+    /// has expired. Outside a transaction, the ack has the warnings.
+    fn needs_no_warning(&self, context: &Context, row: &[Value]) -> Result<bool, SqlError> {
+        let definition = &self.stream.definition;
+        let may_expire = definition.event_time.is_some() && definition.retention.is_some();
+        Ok(context.transaction.is_none()
+            || !may_expire
+                && row_bytes(row) <= staging::bytes_max(context)
+                && staging::open(context)?.is_some())
+    }
+
+    /// Appends a row to which the stream's rules have been applied, or adds it to the transaction.
+    async fn append_row(
+        &self,
+        context: &Context,
+        row: Vec<Value>,
+    ) -> Result<QueryResult, SqlError> {
+        context.host.pace(&context.user(), row_bytes(&row)).await;
+        let (frontier, notices) = if context.transaction.is_some() {
+            staging::stage(context, &self.stream, &|buffer| buffer.add_event(row.clone()))?;
+            (Frontier::default(), Vec::new())
+        } else {
+            staging::record_direct_write(context);
+            context.host.append_row(&self.stream, row).await?
+        };
+        let as_of = vec![(self.stream.definition.name.clone(), frontier)];
+        Ok(QueryResult { notices, ..QueryResult::inserted(1, as_of) })
+    }
+
+    /// Returns the only row of the statement with its defaults, unless one of them is not plain or
+    /// a value is unusual.
+    pub(crate) async fn row_with_defaults(
+        &self,
+        context: &Context,
+        parameters: &[Parameter],
+    ) -> Result<Option<Vec<Value>>, SqlError> {
+        let Some(defaults) = &self.defaults else { return Ok(None) };
+        let own = self.stream.definition.schema.own_columns();
+        let now = Utc::now().timestamp_micros();
+        let cells = self.columns[..own.len()].iter();
         let row =
             cells.map(|(column_type, cells)| cells[0].bind_value(column_type, parameters, now));
-        row.collect::<Option<Vec<_>>>()
-            .filter(|row| is_complete(&self.stream.definition.schema, row))
+        let Some(mut row) = row.collect::<Option<Vec<_>>>() else { return Ok(None) };
+        for (index, default) in defaults {
+            let Some(value) = default_value(context, &own[*index], default, now).await? else {
+                return Ok(None);
+            };
+            row[*index] = value;
+        }
+        Ok(Some(row))
     }
 
     pub(crate) fn has_one_row(&self) -> bool {

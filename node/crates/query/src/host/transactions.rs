@@ -9,7 +9,7 @@ use alluvium_core::partition::ProducerSequence;
 use alluvium_core::schema::DeletedEvents;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_sql::error::SqlError;
-use arrow::array::{ArrayRef, RecordBatch};
+use arrow::array::RecordBatch;
 use async_trait::async_trait;
 
 /// Opens transactions.
@@ -38,12 +38,12 @@ pub trait OpenTransaction: Debug + Send + Sync {
     /// A host without producers ignores this.
     fn set_stamp(&self, _stamp: ProducerSequence) {}
 
-    /// Locks the rows with these keys, whether they exist or not. `keys` has an array for each
-    /// column of the primary key, in the type that the log stores. A key may be locked already.
+    /// Locks the rows whose primary keys have these [hashes](alluvium_formats::rows::key_hashes),
+    /// whether they exist or not. A key may be locked already.
     async fn lock(
         &self,
         table: &Arc<Stream>,
-        keys: &[ArrayRef],
+        hashes: Vec<u64>,
         options: LockOptions,
     ) -> Result<Locked, SqlError>;
 

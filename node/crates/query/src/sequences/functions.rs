@@ -152,7 +152,7 @@ async fn evaluate(
             let name = text(0, row);
             let run =
                 (row..count).take_while(|row| !is_null(*row) && text(0, *row) == name).count();
-            values.extend(session.next_values(name, run).await?.into_iter().map(Some));
+            values.extend(session.next_values(name, run, None).await?.into_iter().map(Some));
         } else if kind == Kind::Set {
             let value = arguments[1].as_primitive::<Int64Type>().value(row);
             let is_called = arguments.get(2).is_none_or(|flags| flags.as_boolean().value(row));

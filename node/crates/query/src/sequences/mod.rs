@@ -1,8 +1,9 @@
 //! A session's use of sequences (ADR 0036).
 //!
 //! Each draw is a command of the meta group, so no value is drawn twice whichever node fails. One
-//! command serves a whole batch of rows.
+//! command serves a whole batch of rows, or the concurrent executions of a point plan.
 
+pub(crate) mod draw_queue;
 pub(crate) mod functions;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use alluvium_sql::settings::{Draws, SessionSettings};
 use arrow::array::{ArrayRef, BooleanArray, Int64Array, RecordBatch};
 use parking_lot::Mutex;
 
+use self::draw_queue::DrawQueue;
 use crate::host::{Host, HostError};
 use crate::rights::Rights;
 
@@ -109,8 +111,13 @@ impl SessionSequences {
         Err(SqlError::denied(format!("permission denied for sequence \"{}\"", sequence.name)))
     }
 
-    /// Draws `count` values.
-    async fn next_values(&self, text: &str, count: usize) -> Result<Vec<i64>, SqlError> {
+    /// Draws `count` values. A draw of only one is shared with the other statements in `queue`.
+    pub async fn next_values(
+        &self,
+        text: &str,
+        count: usize,
+        queue: Option<&DrawQueue>,
+    ) -> Result<Vec<i64>, SqlError> {
         self.check_writable("nextval")?;
         let sequence = self.argument(text, &[Privilege::Insert, Privilege::Update]).await?;
         let has_session = self.settings.session.draws.is_some();
@@ -121,7 +128,11 @@ impl SessionSequences {
             match drawn.pop() {
                 Some(value) => values.push(value),
                 None => {
-                    drawn = self.draw(&sequence, cache.max((count - values.len()) as u64)).await?
+                    let wanted = cache.max((count - values.len()) as u64);
+                    drawn = match queue.filter(|_| wanted == 1) {
+                        Some(queue) => queue.next(|count| self.draw(&sequence, count)).await?,
+                        None => self.draw(&sequence, wanted).await?,
+                    };
                 }
             }
         }

@@ -14,6 +14,7 @@ pub use crate::distributed::request::{Request, TaskId};
 pub use crate::distributed::routing::{Choice, Readers, assign};
 pub use crate::distributed::scan::{OffsetRange, Scan};
 pub use crate::optimizer::dictionary_like::CachedLikeExpr;
+pub use crate::sequences::draw_queue::DrawQueue;
 pub use crate::session::base as base_session;
 pub use crate::statements::view::history::{Deleted, Likeness, Succession};
 pub use crate::views::dataflow::reference::exact_sum::Expansion;

@@ -33,6 +33,19 @@ pub fn has_plan(engine: &Engine, sql: &str, parameters: &[Parameter]) -> bool {
     context.cached(&cacheable(context, sql, parameters)).is_some()
 }
 
+/// Returns true if the defaults and the other rules of a stream need no batch for one row.
+#[must_use]
+pub fn has_plain_rules(engine: &Engine, name: &str) -> bool {
+    let context = engine.inner.context();
+    let stream = &context.host.catalog()[name];
+    let computed = context.computed.get(&context.base, stream).expect("the stream is valid");
+    let mut columns = stream.definition.schema.columns().iter().enumerate();
+    computed.plain_rules(stream, &|_| true).is_some()
+        && columns.all(|(index, column)| {
+            column.default_text().is_none() || computed.plain_default(index, column).is_some()
+        })
+}
+
 /// Runs a statement from its template. Returns `None` if it has none.
 pub fn run_template<'a>(
     engine: &'a Engine,

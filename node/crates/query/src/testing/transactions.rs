@@ -13,8 +13,6 @@ use alluvium_core::time::Time;
 use alluvium_formats::layout::Layout;
 use alluvium_formats::rows;
 use alluvium_sql::error::{SqlError, SqlState};
-use arrow::array::ArrayRef;
-use arrow::util::display::array_value_to_string;
 use async_trait::async_trait;
 use parking_lot::Mutex;
 
@@ -25,8 +23,8 @@ use crate::host::transactions::{
     TransactionHost,
 };
 
-/// A table, and the values of a primary key as text.
-type Key = (StreamId, Vec<String>);
+/// A table, and the hash of a key.
+type Key = (StreamId, u64);
 
 /// The row locks of all tables. There is no detection of deadlocks.
 #[derive(Debug, Default)]
@@ -89,7 +87,7 @@ impl MemTransaction {
             return Ok(None);
         }
         for key in keys {
-            holders.entry(key.clone()).or_insert((self.number, *grant_count));
+            holders.entry(*key).or_insert((self.number, *grant_count));
         }
         *grant_count += 1;
         let kept = by_id(&mut streams, table)?;
@@ -112,18 +110,14 @@ impl OpenTransaction for MemTransaction {
     async fn lock(
         &self,
         table: &Arc<Stream>,
-        keys: &[ArrayRef],
+        hashes: Vec<u64>,
         options: LockOptions,
     ) -> Result<Locked, SqlError> {
-        let mut texts = Vec::new();
-        for row in 0..keys[0].len() {
-            let values = keys.iter().map(|values| array_value_to_string(values, row));
-            texts.push((table.id, values.collect::<Result<_, _>>()?));
-        }
+        let keys = Vec::from_iter(hashes.into_iter().map(|hash| (table.id, hash)));
         loop {
             // A real request takes time, in which concurrent statements read and write.
             tokio::task::yield_now().await;
-            if let Some(locked) = self.try_lock(table, &texts)? {
+            if let Some(locked) = self.try_lock(table, &keys)? {
                 return Ok(locked);
             }
             if options.timeout == Some(Duration::ZERO) {
@@ -139,8 +133,7 @@ impl OpenTransaction for MemTransaction {
         hashes: Vec<u64>,
         options: LockOptions,
     ) -> Result<(Frontier, Vec<u32>), SqlError> {
-        let hashes: ArrayRef = Arc::new(arrow::array::UInt64Array::from(hashes));
-        let locked = self.lock(table, &[hashes], options).await?;
+        let locked = self.lock(table, hashes, options).await?;
         Ok((locked.frontier, vec![locked.schema_version]))
     }
 

@@ -1,8 +1,9 @@
 //! The uncommitted writes of a transaction to one stream or table.
 //!
 //! Writes are only ever added at the end, so a savepoint is a few lengths. In the events of a
-//! table,
-//! `_replaces` is the version that the transaction has read, or null if it has read none.
+//! table, `_replaces` is the version that the transaction has read, or null if it has read none.
+//!
+//! The events of one-row statements stay plain values until a batch of them is needed.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use alluvium_core::time::Time;
 use alluvium_formats::columns::with_hidden;
 use alluvium_formats::layout::Layout;
 use alluvium_formats::rows::own_bytes;
+use alluvium_formats::value::{Value, batch_of, row_bytes, row_format, row_of};
 use alluvium_sql::error::SqlError;
 use alluvium_views::dataflow::conform;
 use arrow::array::{AsArray, BooleanArray, RecordBatch, new_null_array};
@@ -39,6 +41,8 @@ pub(crate) struct Buffer {
     /// The definition whose log schema the events have.
     stream: Arc<Stream>,
     events: Batches,
+    /// The events after those, of which there are at most [`SMALL_BATCHES`].
+    recent: Vec<Vec<Value>>,
     /// The rows of a table that `FOR UPDATE` has locked before any write, as events.
     locked: Batches,
     /// The `_partition` and `_offset` of the events that were deleted from a stream.
@@ -82,6 +86,7 @@ impl Buffer {
         Buffer {
             stream: Arc::clone(stream),
             events: Batches::default(),
+            recent: Vec::new(),
             locked: Batches::default(),
             deleted: Batches::default(),
             last_events: HashMap::new(),
@@ -104,19 +109,24 @@ impl Buffer {
 
     /// Returns the number of writes.
     pub fn row_count(&self) -> usize {
-        self.events.row_count + self.deleted.row_count
+        self.event_count() + self.deleted.row_count
+    }
+
+    fn event_count(&self) -> usize {
+        self.events.row_count + self.recent.len()
     }
 
     /// Returns the size that counts against the transaction's limit.
     pub fn bytes(&self) -> usize {
-        let keyed_events = if self.is_table() { self.events.row_count } else { 0 };
+        let keyed_events = if self.is_table() { self.event_count() } else { 0 };
         let keys = keyed_events + self.locked.row_count + self.deleted.row_count;
-        self.events.bytes + self.locked.bytes + KEY_BYTES * keys
+        let recent_bytes: usize = self.recent.iter().map(|event| row_bytes(event)).sum();
+        self.events.bytes + recent_bytes + self.locked.bytes + KEY_BYTES * keys
     }
 
     pub fn mark(&self) -> Mark {
         Mark {
-            events: self.events.row_count,
+            events: self.event_count(),
             locked: self.locked.row_count,
             deleted: self.deleted.row_count,
         }
@@ -124,6 +134,7 @@ impl Buffer {
 
     /// Discards what was added since a mark.
     pub fn truncate(&mut self, mark: Mark) {
+        self.recent.truncate(mark.events.saturating_sub(self.events.row_count));
         self.events.truncate(mark.events);
         self.locked.truncate(mark.locked);
         self.deleted.truncate(mark.deleted);
@@ -136,6 +147,7 @@ impl Buffer {
     pub fn before(&self, mark: Mark) -> Buffer {
         let mut copy = Buffer {
             events: self.events.clone(),
+            recent: self.recent.clone(),
             deleted: self.deleted.clone(),
             ..Buffer::new(&self.stream)
         };
@@ -160,7 +172,28 @@ impl Buffer {
 
     /// Adds events in the log schema.
     pub fn add_events(&mut self, events: &RecordBatch) -> Result<(), SqlError> {
+        self.batch_recent()?;
         self.events.push(events.clone())
+    }
+
+    /// Adds one event. That of a table ends with `_replaces`.
+    pub fn add_event(&mut self, event: Vec<Value>) -> Result<(), SqlError> {
+        if self.recent.len() == SMALL_BATCHES {
+            self.batch_recent()?;
+        }
+        self.recent.push(event);
+        Ok(())
+    }
+
+    /// Moves the recent events into a batch.
+    fn batch_recent(&mut self) -> Result<(), SqlError> {
+        if self.recent.is_empty() {
+            return Ok(());
+        }
+        let events = Vec::from_iter(self.recent.iter().map(Vec::as_slice));
+        let events = batch_of(&log_schema(&self.stream), &events)?;
+        self.recent.clear();
+        self.events.push(events)
     }
 
     /// Adds locked rows of a table, as events that have only a key and a version.
@@ -185,6 +218,7 @@ impl Buffer {
             if self.has_writes() {
                 check_enforced(&self.stream, stream)?;
             }
+            self.batch_recent()?;
             let convert_all = |old: &Batches| {
                 let mut new = Batches::default();
                 old.iter()
@@ -223,7 +257,13 @@ impl Buffer {
         Ok(self.last_events_of(&Keys::of(&self.stream, &events)?)?.1)
     }
 
+    /// Brings all events into batches and into the index.
     fn update_index(&mut self) -> Result<(), SqlError> {
+        self.batch_recent()?;
+        self.index_batches()
+    }
+
+    fn index_batches(&mut self) -> Result<(), SqlError> {
         while self.indexed < self.events.row_count {
             let (batch, row) = self.events.locate(self.indexed);
             let (_, events) = &self.events.batches[batch];
@@ -233,6 +273,23 @@ impl Buffer {
             self.indexed += events.num_rows();
         }
         Ok(())
+    }
+
+    /// Returns the last event of a plain key of a table, up to `_replaces`.
+    pub fn last_event(&mut self, key: &[Value]) -> Result<Option<Vec<Value>>, SqlError> {
+        let key_columns = &self.stream.definition.partition_by;
+        let has_key = |event: &&Vec<Value>| key_columns.iter().map(|at| &event[*at]).eq(key);
+        if let Some(event) = self.recent.iter().rfind(has_key) {
+            return Ok(Some(event.clone()));
+        }
+
+        self.index_batches()?;
+        let key = row_format::encode_key(key);
+        let key = key.ok_or_else(|| SqlError::internal("the key of a row is not plain"))?;
+        Ok(self.last_events.get(key.as_slice()).map(|number| {
+            let (batch, row) = self.events.locate(*number);
+            row_of(&self.events.batches[batch].1, row, event_columns(&self.stream).replaces + 1)
+        }))
     }
 
     /// Marks the keys of a table that have an event, and returns the last event of each such key.
@@ -246,6 +303,7 @@ impl Buffer {
     /// Returns all events of a stream, or the last one of each key of a table.
     pub fn current_events(&mut self) -> Result<RecordBatch, SqlError> {
         if !self.is_table() {
+            self.batch_recent()?;
             return Ok(concat_batches(&log_schema(&self.stream), self.events.iter())?);
         }
         self.update_index()?;
@@ -274,7 +332,8 @@ impl Buffer {
     }
 
     /// Returns an event for each locked key of a table, with the version that was read first.
-    pub fn first_reads(&self) -> Result<RecordBatch, SqlError> {
+    pub fn first_reads(&mut self) -> Result<RecordBatch, SqlError> {
+        self.batch_recent()?;
         let all = self.locked.iter().chain(self.events.iter());
         let all = concat_batches(&log_schema(&self.stream), all)?;
         Ok(filter_record_batch(&all, &Keys::of(&self.stream, &all)?.firsts())?)
@@ -282,6 +341,7 @@ impl Buffer {
 
     /// Returns the events that a commit appends.
     pub fn final_events(&mut self) -> Result<RecordBatch, SqlError> {
+        self.batch_recent()?;
         let events = match self.events.batches.as_slice() {
             [(_, only)] if only.num_rows() == 1 => only.clone(),
             _ => self.current_events()?,

@@ -13,6 +13,7 @@ use alluvium_core::schema::table::{DELETED, REPLACES};
 use alluvium_core::stream::Stream;
 use alluvium_dialect::planned_table::PlannedTable;
 use alluvium_formats::rows::partitions_of;
+use alluvium_formats::value::Value;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::settings::UTC;
 use alluvium_views::dataflow::conform;
@@ -31,6 +32,7 @@ use super::buffer::{Buffer, UNCOMMITTED};
 use crate::events::Keys;
 use crate::integers::to_i32;
 use crate::scan::table::HiddenColumns;
+use crate::views::dataflow::tables::event_columns;
 
 /// Returns a stream or table as the transaction sees it. `committed` has the hidden columns.
 pub(crate) fn table(
@@ -71,18 +73,23 @@ pub(crate) fn rows(
     Ok(concat_batches(committed.schema_ref(), [&kept, &written])?)
 }
 
-/// Returns the row of one key, or an empty batch after its deletion. Returns `None` if the
-/// transaction has not written the key.
+/// The own columns of a written row, and the version that it replaces.
+pub(crate) type WrittenRow = (Vec<Value>, Value);
+
+/// Returns the row of one key, which has none after its deletion. Returns `None` if the transaction
+/// has not written the key.
 pub(crate) fn written_row(
     buffer: &mut Buffer,
-    key: &Keys,
-    schema: &SchemaRef,
-) -> Result<Option<RecordBatch>, SqlError> {
-    let (_, event) = buffer.last_events_of(key)?;
-    if event.num_rows() == 0 {
-        return Ok(None);
+    key: &[Value],
+) -> Result<Option<Option<WrittenRow>>, SqlError> {
+    let Some(mut event) = buffer.last_event(key)? else { return Ok(None) };
+    let at = event_columns(buffer.stream());
+    if event[at.deleted] == Value::Boolean(true) {
+        return Ok(Some(None));
     }
-    as_rows(buffer.stream(), &without_deletions(&event)?, schema).map(Some)
+    let version = event.swap_remove(at.replaces);
+    event.truncate(at.deleted);
+    Ok(Some(Some((event, version))))
 }
 
 fn without_deletions(events: &RecordBatch) -> Result<RecordBatch, SqlError> {

@@ -52,6 +52,7 @@ mod narrow_decimals;
 mod partitioned_queries;
 mod plan_cache;
 mod planning_limits;
+mod point_rules;
 mod point_statements;
 mod policies;
 mod print;

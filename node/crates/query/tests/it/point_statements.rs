@@ -91,7 +91,7 @@ async fn outcome(result: Result<QueryResult, SqlError>) -> Result<String, String
 }
 
 /// Runs a statement on both engines. Returns true if the first one has used a template.
-async fn compare(engines: &[Engine; 2], sql: &str, parameters: &[Parameter]) -> bool {
+pub async fn compare(engines: &[Engine; 2], sql: &str, parameters: &[Parameter]) -> bool {
     let templated = run_template(&engines[0], sql, parameters).await.transpose();
     let is_hit = templated.is_some();
     let found = match templated {

@@ -9,8 +9,6 @@ use alluvium_core::ids::{GroupId, PartitionNumber};
 use alluvium_core::routing::partition_of_hash;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::transaction::{ALL_KEYS, KEYS_MAX, LockRequest, Token, is_deadlock_victim};
-use alluvium_formats::rows;
-use arrow::array::ArrayRef;
 
 use super::open::Held;
 use super::{Transaction, TransactionError};
@@ -33,12 +31,12 @@ struct Wait<'a> {
 }
 
 impl Transaction {
-    /// Locks rows by the columns of their primary key, in the order of `partition_by`. Returns a
-    /// frontier after all changes to them, and the newest schema version that their owners know of.
+    /// Locks rows by the hashes of their primary keys. Returns a frontier after all changes to
+    /// them, and the newest schema version that their owners know of.
     pub async fn lock(
         &self,
         table: &Stream,
-        keys: &[ArrayRef],
+        mut keys: Vec<u64>,
         timeout: Option<Duration>,
         delays_upserts: Duration,
     ) -> Result<(Frontier, u32), TransactionError> {
@@ -53,7 +51,6 @@ impl Transaction {
         // The table may have grown since the statement was planned.
         let served = self.node.streams.with_id(table.id);
         let table = served.as_ref().map_or(table, |served| &served.stream);
-        let mut keys = rows::key_hashes(keys);
         keys.sort_unstable();
         keys.dedup();
         self.state.lock().wanted = keys.len() as u64;

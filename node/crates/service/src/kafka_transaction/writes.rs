@@ -37,7 +37,8 @@ impl<'a> Writes<'a> {
     pub async fn lock(&self, table: &Stream, events: &RecordBatch) -> Result<Frontier> {
         let key = &table.definition.partition_by;
         let keys = Vec::from_iter(key.iter().map(|index| Arc::clone(events.column(*index))));
-        Ok(self.transaction.lock(table, &keys, Some(LOCK_TIMEOUT), UPSERT_DELAY).await?.0)
+        let hashes = rows::key_hashes(&keys);
+        Ok(self.transaction.lock(table, hashes, Some(LOCK_TIMEOUT), UPSERT_DELAY).await?.0)
     }
 
     /// Adds events. Those of a table must be locked.

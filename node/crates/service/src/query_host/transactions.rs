@@ -15,7 +15,6 @@ use alluvium_query::{ErrorKind, SqlError, SqlState};
 use alluvium_runtime::transaction::{
     PIECE_BYTES, Pieces, TableLoad, Transaction, TransactionError, Transactions,
 };
-use arrow::array::ArrayRef;
 use async_trait::async_trait;
 
 use super::NodeHost;
@@ -64,10 +63,10 @@ impl OpenTransaction for NodeTransaction {
     async fn lock(
         &self,
         table: &Arc<Stream>,
-        keys: &[ArrayRef],
+        hashes: Vec<u64>,
         options: LockOptions,
     ) -> Result<Locked, SqlError> {
-        let locked = self.transaction.lock(table, keys, options.timeout, options.delays_upserts);
+        let locked = self.transaction.lock(table, hashes, options.timeout, options.delays_upserts);
         let (frontier, schema_version) = locked.await.map_err(sql_error)?;
         Ok(Locked { frontier, schema_version })
     }

@@ -29,7 +29,7 @@ use alluvium_core::meta::access::Quota;
 use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::Frontier;
-use alluvium_formats::value::Value;
+use alluvium_formats::value::{Value, row_bytes};
 use alluvium_query::host::Freshness;
 use alluvium_query::rights::Rights;
 use alluvium_query::{
@@ -162,6 +162,8 @@ struct ResultHeader {
     as_of: Vec<(String, Frontier)>,
     tag: CommandTag,
     notices: Vec<String>,
+    /// See [`RunningStatement::values`].
+    values: Vec<Vec<Value>>,
 }
 
 type Parts = mpsc::Sender<Result<RecordBatch, StatementError>>;
@@ -291,9 +293,9 @@ impl StatementService {
         };
         self.launch(run.instrument(span));
         async move {
-            let ResultHeader { schema, as_of, tag, notices } =
+            let ResultHeader { schema, as_of, tag, notices, values } =
                 begun.await.unwrap_or_else(|_| Err(completion::aborted()))?;
-            Ok(RunningStatement { schema, as_of, tag, notices, values: Vec::new(), batches })
+            Ok(RunningStatement { schema, as_of, tag, notices, values, batches })
         }
     }
 
@@ -360,11 +362,36 @@ async fn execute(
     drop(planning);
     let tag = answer.as_ref().map(|answer| answer.tag);
     service.guard.audit().statement(&asked.requester, asked.protocol, &asked.sql, tag);
-    let delivered = deliver(service, &engine, asked, answer?, place, head, parts).await;
+    let mut answer = answer?;
+    let schema = asked.told.clone().unwrap_or_else(|| answer.schema.clone());
+    let values = asked.value_rows_max.and_then(|rows_max| answer.take_values(&schema, rows_max));
+    let delivered = match values {
+        Some(values) => {
+            let QueryResult { as_of, tag, notices, .. } = answer;
+            deliver_values(ResultHeader { schema, as_of, tag, notices, values }, place, head)
+        }
+        None => deliver(service, &engine, asked, answer, place, head, parts).await,
+    };
     delivered.map_err(|error| match progress.state() {
         WriteState::Unchanged | WriteState::Committing => error,
         WriteState::Committed | WriteState::Appended => interruption::undelivered(&error),
     })
+}
+
+/// Sends a header that has all rows of its result.
+fn deliver_values(
+    header: ResultHeader,
+    place: &StatementPermit,
+    head: &mut Option<oneshot::Sender<Result<ResultHeader, StatementError>>>,
+) -> Result<(), StatementError> {
+    trace::record_statement_kind(&header.tag.to_string());
+    let _executing = trace::executing();
+    header.values.iter().try_for_each(|row| place.count(1, row_bytes(row)))?;
+    if let Some(head) = head.take() {
+        // The send fails only if the client is gone.
+        let _ = head.send(Ok(header));
+    }
+    Ok(())
 }
 
 /// Sends the header and the rows of a result.
@@ -411,7 +438,13 @@ async fn deliver(
     // If the first batch is ready, let the handler send it together with the schema.
     let mut begun = batches.next().now_or_never();
     if let Some(head) = head.take() {
-        let _ = head.send(Ok(ResultHeader { schema: schema.clone(), as_of, tag, notices }));
+        let _ = head.send(Ok(ResultHeader {
+            schema: schema.clone(),
+            as_of,
+            tag,
+            notices,
+            values: Vec::new(),
+        }));
     }
     loop {
         let next = match begun.take() {

@@ -21,7 +21,7 @@ pub(super) fn rows<Planned: Future<Output = Result<QueryResult, SqlError>>>(
     plan: impl FnOnce(&[(String, Frontier)]) -> Planned,
 ) -> impl Stream<Item = Result<RecordBatch, SqlError>> {
     let begun = async move {
-        let QueryResult { schema, batches, as_of, tag, notices: _ } = answer;
+        let QueryResult { schema, batches, as_of, tag, .. } = answer;
         let mut batches = batches.fuse();
         // A statement with side effects must not run twice.
         if tag != CommandTag::Select {
@@ -74,7 +74,7 @@ mod tests {
         };
         let batches = stream::iter(parts.chars().map(part).collect::<Vec<_>>()).boxed();
         let as_of = vec![("s".into(), Frontier([(PartitionNumber(0), Offset(end))].into()))];
-        QueryResult { schema, batches, as_of, tag, notices: Vec::new() }
+        QueryResult { schema, batches, values: None, as_of, tag, notices: Vec::new() }
     }
 
     #[tokio::test]

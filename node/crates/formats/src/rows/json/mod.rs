@@ -27,6 +27,11 @@ pub(super) use self::cut::cut;
 pub(super) use self::object::Object;
 pub(super) use self::scan::check_value;
 
+/// Returns true if a JSON column takes a text.
+pub(crate) fn is_json_value(text: &str) -> bool {
+    check_value(text).is_ok()
+}
+
 /// The assumed row length for preallocation. A wrong guess costs only a little time or memory.
 const ROW_BYTES_USUAL: usize = 128;
 

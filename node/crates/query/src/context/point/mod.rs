@@ -5,11 +5,13 @@
 //!
 //! `table` recognizes the statements that name a whole primary key, and `range` the queries of a
 //! short range of stored rows, which `range_read` reads. A lookup in a fold keeps its cached plan,
-//! which `group_read` runs for a whole key. [`crate::statements::point`] runs them all.
+//! which `group_read` runs for a whole key. `rules` completes and checks the row of a write.
+//! [`crate::statements::point`] runs them all.
 
 mod group_read;
 pub(crate) mod range;
 mod range_read;
+pub(crate) mod rules;
 mod syntax;
 pub(crate) mod table;
 pub(crate) mod write_queue;

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use alluvium_dataflow::reading::Reading;
 use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::snapshot::Snapshot;
-use alluvium_formats::value::{Value, batch_of, row_format};
+use alluvium_formats::value::{Value, row_format};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
 use alluvium_views::dataflow::{KeyRange, conform};
-use arrow::array::RecordBatch;
 use arrow::compute::cast;
 use futures::FutureExt;
 
@@ -20,6 +19,7 @@ use super::ValueRows;
 use super::range::{RangeTemplate, Relation, Sorting};
 use crate::context::companions::input_notices;
 use crate::context::plan_cache::CatalogVersion;
+use crate::context::result::are_plain_rows;
 use crate::context::{Context, QueryResult, deletions, staging};
 use crate::host::{Freshness, quarantined_rows_notice};
 use crate::output;
@@ -63,16 +63,14 @@ impl RangeTemplate {
         }
 
         let Some(reading) = self.reading(context, &table, snapshot?) else { return Ok(None) };
-        let Some(rows) = self.batch(&table, &reading, range, limit) else { return Ok(None) };
+        let Some(result) = self.result(&table, &reading, range, limit) else { return Ok(None) };
         let frontiers = table.plan.streams.iter().map(|stream| {
             (stream.definition.name.clone(), reading.progress.frontiers[&stream.id].clone())
         });
         Ok(Some(QueryResult {
-            schema: Arc::clone(&self.schema),
-            batches: output::ready(Vec::from_iter((rows.num_rows() != 0).then_some(rows))),
             as_of: Vec::from_iter(BTreeMap::from_iter(frontiers)),
-            tag: CommandTag::Select,
             notices: notices(context, &table, &reading),
+            ..result
         }))
     }
 
@@ -187,23 +185,35 @@ impl RangeTemplate {
     }
 
     /// Returns the result, unless it is large.
-    fn batch(
+    fn result(
         &self,
         table: &RowsTable,
         reading: &Reading,
         range: KeyRange,
         limit: usize,
-    ) -> Option<RecordBatch> {
+    ) -> Option<QueryResult> {
+        if self.plain_width.is_some() {
+            let rows = self.values(table, reading, range.clone(), limit)?;
+            if are_plain_rows(&rows, &self.schema) {
+                return Some(QueryResult::of_values(
+                    &self.schema,
+                    rows,
+                    CommandTag::Select,
+                    Vec::new(),
+                ));
+            }
+        }
         if matches!(self.sorting, Sorting::AtRead(_)) {
-            let rows = self.values(table, reading, range, limit)?;
-            return batch_of(&self.schema, &Vec::from_iter(rows.iter().map(Vec::as_slice))).ok();
+            return None;
         }
         let limits = self.limits(limit);
         let rows =
             table.plan.order(self.order).collect(reading.entries.as_deref()?, &[range], limits);
         let rows = rows.ok().filter(|rows| rows.num_rows() <= ROWS_MAX)?;
         let columns = self.returned.iter().map(|column| Arc::clone(rows.column(*column)));
-        conform(&self.schema, columns.collect(), rows.num_rows()).ok()
+        let rows = conform(&self.schema, columns.collect(), rows.num_rows()).ok()?;
+        let batches = output::ready(Vec::from_iter((rows.num_rows() != 0).then(|| rows.clone())));
+        Some(QueryResult { batches, ..QueryResult::of(rows, CommandTag::Select) })
     }
 }
 

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use alluvium_core::meta::access::{RowCommand, RowsVisible};
 use alluvium_core::meta::split_table_name;
 use alluvium_core::schema::Column;
-use alluvium_core::stream::Stream;
-use alluvium_formats::value::rules::{has_plain_rules, is_complete};
-use alluvium_formats::value::{Value, batch_of, is_plain};
+use alluvium_core::schema::constraint::Constraint;
+use alluvium_core::stream::{Frontier, Stream};
+use alluvium_formats::value::{Value, is_plain};
 use alluvium_sql::names::{folded, folded_parts};
 use alluvium_sql::parser::parameters::Parameter;
-use arrow::array::RecordBatch;
+use alluvium_sql::parser::tag::CommandTag;
 use arrow::datatypes::SchemaRef;
 use chrono::Utc;
 use datafusion::sql::sqlparser::ast::{
@@ -19,11 +19,13 @@ use datafusion::sql::sqlparser::ast::{
     OnConflictAction, OnInsert, SelectItem,
 };
 
+use super::rules::RowRules;
 use super::syntax::{ColumnNames, Limit, PlainQuery, only_relation};
 use super::write_queue::WriteQueue;
-use crate::context::Context;
-use crate::context::insert_columns::{Defaulted, is_generated};
+use crate::context::insert_columns::is_generated;
+use crate::context::keyed_values::Key;
 use crate::context::prepared_insert::{Cell, InsertTemplate, is_integer};
+use crate::context::{Context, QueryResult};
 use crate::events::log_schema;
 
 /// The name of the proposed row in `DO UPDATE`.
@@ -42,18 +44,17 @@ pub(crate) struct TableTemplate {
     pub events: SchemaRef,
     /// The columns of its primary key in that schema.
     pub key: SchemaRef,
-    /// True if the table's own columns all have plain values.
-    pub has_plain_values: bool,
+    /// True if the statement may give a row a new value in a unique key other than the primary one.
+    pub claims_unique_values: bool,
     pub queue: WriteQueue,
 }
 
 #[derive(Debug)]
 pub(crate) enum Action {
     Select(KeyTemplate, Limit),
-    Insert(InsertTemplate, Conflict),
+    Insert(Box<InsertTemplate>, Conflict),
     Update(KeyTemplate, RowTemplate),
-    /// As for the planner, this is an update without assignments.
-    Delete(KeyTemplate, RowTemplate),
+    Delete(KeyTemplate),
 }
 
 /// What an `INSERT` does if its key has a row. Unless that is to fail, it proposes only one row.
@@ -73,18 +74,15 @@ pub(crate) struct KeyTemplate {
 /// The new value of each of the table's own columns.
 #[derive(Debug)]
 pub(crate) struct RowTemplate {
-    schema: SchemaRef,
-    pub defaulted: Defaulted,
     terms: Vec<Term>,
     /// The constants and parameters of the terms, each with the column whose type it takes.
     cells: Vec<(usize, Cell)>,
-    /// True if the only rule for the new row is NOT NULL.
-    is_plain: bool,
+    pub rules: RowRules,
 }
 
 /// An expression whose operands have the type of its result. A left operand is a column, so the
 /// planner computes in that type or a wider one, and both agree unless this one overflows.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 enum Term {
     Copy(Operand),
     Add(Operand, Operand),
@@ -101,14 +99,24 @@ enum Operand {
     Cell(usize),
 }
 
+impl Action {
+    /// Returns the template of the row that replaces an existing one.
+    pub fn new_row(&self) -> Option<&RowTemplate> {
+        match self {
+            Action::Insert(_, Conflict::Update(row)) | Action::Update(_, row) => Some(row),
+            Action::Select(..) | Action::Insert(..) | Action::Delete(_) => None,
+        }
+    }
+}
+
 impl KeyTemplate {
-    /// Returns the values of the key, unless one is null or unusual.
-    pub fn bind(&self, table: &Stream, parameters: &[Parameter]) -> Option<Vec<Value>> {
+    /// Returns the key, unless one of its values is null or unusual.
+    pub fn bind(&self, table: &Stream, parameters: &[Parameter]) -> Option<Key> {
         let columns = table.definition.schema.columns();
         let cells = self.cells.iter().zip(&table.definition.partition_by);
-        cells
-            .map(|(cell, key)| cell.bind_key_value(&columns[*key].column_type, parameters))
-            .collect()
+        let values =
+            cells.map(|(cell, key)| cell.bind_key_value(&columns[*key].column_type, parameters));
+        Key::new(values.collect::<Option<_>>()?)
     }
 }
 
@@ -144,15 +152,12 @@ impl RowTemplate {
         });
         values.collect()
     }
+}
 
-    /// Returns true if a result of [`RowTemplate::evaluate`] can be stored as it is.
-    pub fn is_final(&self, table: &Stream, row: &[Value]) -> bool {
-        self.is_plain && is_complete(&table.definition.schema, row)
-    }
-
-    /// Returns such a result as a batch, to which the table's rules can be applied.
-    pub fn batch(&self, row: &[Value]) -> Option<RecordBatch> {
-        batch_of(&self.schema, &[row]).ok()
+impl Term {
+    /// Returns true if the term of this column leaves its value as it is.
+    fn keeps(&self, column: usize) -> bool {
+        *self == Term::Copy(Operand::Existing(column))
     }
 }
 
@@ -199,7 +204,7 @@ impl TableTemplate {
         let alias = insert.table_alias.as_ref().map(|named| folded(&named.alias));
         scope.conflict_alias = Some(alias.unwrap_or_else(|| split_table_name(name).1.to_owned()));
         let conflict = scope.conflict(insert.on.as_ref(), &rows)?;
-        scope.finish(Action::Insert(rows, conflict), insert.returning.as_deref(), schema)
+        scope.finish(Action::Insert(Box::new(rows), conflict), insert.returning.as_deref(), schema)
     }
 
     pub(super) fn of_change(
@@ -220,11 +225,33 @@ impl TableTemplate {
                 let FromTable::WithFromKeyword(from) = &delete.from else { return None };
                 let scope = Scope::new(context, &only_relation(from)?, parameters)?;
                 let key = scope.key(delete.selection.as_ref())?;
-                let action = Action::Delete(key, scope.row(&[])?);
+                let action = Action::Delete(key);
                 scope.finish(action, delete.returning.as_deref(), schema)
             }
             _ => None,
         }
+    }
+
+    /// Returns the rows of the result, given the own columns of at most one row.
+    pub fn returned_rows(&self, row: Option<&[Value]>) -> Vec<Vec<Value>> {
+        let returned = self.returned.as_ref().zip(row);
+        let returned =
+            returned.map(|(columns, row)| columns.iter().map(|at| row[*at].clone()).collect());
+        Vec::from_iter(returned)
+    }
+
+    /// Returns the result for such a row, which was read or written at `frontier`.
+    pub fn result(
+        &self,
+        row: Option<&[Value]>,
+        tag: CommandTag,
+        frontier: Option<Frontier>,
+    ) -> QueryResult {
+        let as_of = Vec::from_iter(frontier.map(|at| (self.table.definition.name.clone(), at)));
+        if let (None, CommandTag::Insert(count)) = (&self.returned, tag) {
+            return QueryResult::inserted(count, as_of);
+        }
+        QueryResult::of_values(&self.schema, self.returned_rows(row), tag, as_of)
     }
 }
 
@@ -324,11 +351,8 @@ impl<'a> Scope<'a> {
                 return None;
             }
         }
-        let own = Vec::from_iter(0..terms.len());
-        let schema = Arc::new(log_schema(&self.table).project(&own).ok()?);
-        let defaulted = Defaulted::generated(self.columns());
-        let is_plain = has_plain_rules(&self.table.definition.schema);
-        Some(RowTemplate { schema, defaulted, terms, cells, is_plain })
+        let rules = RowRules::new(self.context, &self.table, &|at| !terms[at].keeps(at))?;
+        Some(RowTemplate { terms, cells, rules })
     }
 
     fn term(&self, expr: &Expr, target: usize, cells: &mut Vec<(usize, Cell)>) -> Option<Term> {
@@ -376,6 +400,21 @@ impl<'a> Scope<'a> {
         }
     }
 
+    /// Returns true unless each row keeps its value of a unique key, or gives it up. The lock of
+    /// the row then guards that value too.
+    fn may_claim(&self, action: &Action, unique: &Constraint) -> bool {
+        match action {
+            Action::Select(..) | Action::Delete(_) => false,
+            Action::Insert(..) => true,
+            Action::Update(_, row) => {
+                let is_kept = |name: &String| {
+                    self.names.position(name).is_some_and(|column| row.terms[column].keeps(column))
+                };
+                unique.condition().is_some() || !unique.columns.iter().all(is_kept)
+            }
+        }
+    }
+
     /// Completes a template that returns `items`, which must be plain columns.
     fn finish(
         self,
@@ -387,9 +426,13 @@ impl<'a> Scope<'a> {
         let returned = items.is_some().then_some(columns);
         let events = log_schema(&self.table);
         let key = Arc::new(events.project(&self.table.definition.partition_by).ok()?);
-        let own = &events.fields()[..self.columns().len()];
+        if !key.fields().iter().all(|field| is_plain(field.data_type())) {
+            return None;
+        }
+        let claims_unique_values =
+            self.table.definition.schema.uniques().any(|unique| self.may_claim(&action, unique));
         Some(TableTemplate {
-            has_plain_values: own.iter().all(|field| is_plain(field.data_type())),
+            claims_unique_values,
             events,
             key,
             table: self.table,

@@ -1,14 +1,14 @@
 //! The executions of one point plan that wait to commit together.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use alluvium_core::ids::PartitionNumber;
 use alluvium_formats::value::Value;
 use alluvium_sql::error::SqlError;
-use alluvium_sql::parser::parameters::Parameter;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::context::keyed_values::Key;
 use crate::context::{Context, QueryResult};
 
 /// The number of concurrent executions from which they queue. Fewer would rarely share a partition.
@@ -26,15 +26,21 @@ pub(crate) struct WriteQueue {
     pub turn: tokio::sync::Mutex<()>,
 }
 
-/// A statement that writes one row.
+/// The values of a statement that writes one row.
+#[derive(Debug)]
+pub(crate) struct RowWrite {
+    pub key: Key,
+    /// The row of an `INSERT`, to which the table's rules have been applied.
+    pub proposed: Vec<Value>,
+    /// The constants and parameters of its assignments.
+    pub cells: Vec<Value>,
+}
+
+/// A statement that waits for its group.
 #[derive(Debug)]
 pub(crate) struct QueuedWrite {
     pub context: Context,
-    pub parameters: Vec<Parameter>,
-    pub key: Vec<Value>,
-    pub partition: PartitionNumber,
-    /// The row of an `INSERT`, to which the table's rules have been applied.
-    pub proposed: Option<Vec<Value>>,
+    pub write: Arc<RowWrite>,
     pub reply: oneshot::Sender<Outcome>,
 }
 

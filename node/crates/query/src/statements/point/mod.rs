@@ -4,19 +4,22 @@
 //! it returns `None` before it writes, and leaves the statement to the planner.
 
 mod group_commit;
-mod table;
+mod read;
+mod row_write;
+mod staged;
 
 use std::sync::Arc;
 
-use alluvium_formats::value::{Value, is_plain};
 use alluvium_sql::error::SqlError;
+use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
 use arrow::datatypes::Schema;
 
-use self::table::Bound;
+use self::staged::Write;
 use crate::context::plan_cache::{CacheableQuery, CatalogVersion};
-use crate::context::point::table::Action;
+use crate::context::point::table::{Action, TableTemplate};
 use crate::context::point::{Execution, KeptPlan, PointPlan, PreparedPlan, ValueRows};
+use crate::context::result::are_plain_rows;
 use crate::context::{Context, QueryResult, literals};
 use crate::host::Freshness;
 
@@ -53,11 +56,11 @@ impl<'a> Candidate<'a> {
         let Some(plan) = self.plan(context) else { return Ok(None) };
         let parameters = self.query.parameters();
         let result = match plan.as_ref() {
-            PointPlan::Table(template) if group_commit::applies(context, template) => {
-                Box::pin(group_commit::run(context, template, parameters)).await?
+            PointPlan::Table(template) if !matches!(template.action, Action::Select(..)) => {
+                Box::pin(write(context, template, parameters)).await?
             }
-            PointPlan::Table(template) => {
-                Bound::new(template, parameters).run(context, freshness).await?
+            PointPlan::Table(template) if matches!(freshness, Freshness::Linearizable) => {
+                Box::pin(read::select(context, template, parameters)).await?
             }
             PointPlan::Groups(cached) => {
                 let Some(hit) = cached.bind(parameters) else { return Ok(None) };
@@ -67,7 +70,7 @@ impl<'a> Candidate<'a> {
             PointPlan::Range(template) if matches!(freshness, Freshness::Linearizable) => {
                 Box::pin(template.run(context, parameters, &self.version)).await?
             }
-            PointPlan::Range(_) | PointPlan::General => None,
+            PointPlan::Table(_) | PointPlan::Range(_) | PointPlan::General => None,
         };
         Ok(result.inspect(|_| context.host.count_point_statement()))
     }
@@ -121,6 +124,30 @@ impl<'a> Candidate<'a> {
     }
 }
 
+/// Runs a write to a table. Returns `None` if it must be planned.
+async fn write(
+    context: &Context,
+    template: &Arc<TableTemplate>,
+    parameters: &[Parameter],
+) -> Result<Option<QueryResult>, SqlError> {
+    if let Action::Insert(insert, _) = &template.action
+        && !insert.has_one_row()
+    {
+        return Box::pin(staged::run(context, template, Write::Rows(insert, parameters))).await;
+    }
+
+    // A unique value is locked in all partitions, and a group has only one.
+    let joins_group = context.transaction.is_none() && !template.claims_unique_values;
+    let _running = joins_group.then(|| template.queue.enter());
+    let Some(write) = row_write::bind(context, template, parameters).await? else {
+        return Ok(None);
+    };
+    if joins_group {
+        return group_commit::run(context, template, write).await;
+    }
+    Box::pin(staged::run(context, template, Write::Row(&write))).await
+}
+
 /// Returns the plan of a prepared read, if it is still valid for an execution.
 fn valid_read(
     context: &Context,
@@ -142,14 +169,11 @@ pub(crate) fn try_read_values(
 ) -> Option<ValueRows> {
     let kept = valid_read(context, prepared, execution)?;
     let parameters = kept.parameters(execution);
-    let types = schema.fields().iter().map(|field| field.data_type());
-    if kept.plan.width() != Some(types.len()) || !types.clone().all(is_plain) {
+    if kept.plan.width() != Some(schema.fields().len()) || !are_plain_rows(&[], schema) {
         return None;
     }
     let result = match kept.plan.as_ref() {
-        PointPlan::Table(template) => {
-            Bound::new(template, parameters).try_select_values(context)?
-        }
+        PointPlan::Table(template) => read::try_select_values(context, template, parameters)?,
         PointPlan::Groups(cached) => cached.try_values(context, parameters)?,
         PointPlan::Range(template) => {
             let result = template.try_values(context, parameters)?;
@@ -159,8 +183,7 @@ pub(crate) fn try_read_values(
         }
         PointPlan::Append(_) | PointPlan::General => return None,
     };
-    let fits = |row: &Vec<Value>| row.iter().zip(types.clone()).all(|(it, to)| it.has_type(to));
-    if rows_max < result.rows.len() as u64 || !result.rows.iter().all(fits) {
+    if rows_max < result.rows.len() as u64 || !are_plain_rows(&result.rows, schema) {
         return None;
     }
     context.host.count_point_statement();
@@ -178,9 +201,7 @@ pub(crate) fn try_read(
     let parameters = kept.parameters(execution);
     let mut result = match kept.plan.as_ref() {
         PointPlan::Table(template) => {
-            let Action::Select(key, limit) = &template.action else { return None };
-            limit.bind(parameters)?;
-            let result = Bound::new(template, parameters).try_select(context, key)?;
+            let result = read::try_select(context, template, parameters)?;
             context.host.count_point_statement();
             result
         }

@@ -56,7 +56,7 @@ pub(crate) async fn insert(
     appended.map_err(|error| error.after_rows(appends.done))?;
     let (count, as_of, warnings) = appends.finish();
     let notices = [source.notices, warnings].concat();
-    Ok(QueryResult { notices, ..QueryResult::inserted(count, as_of)? })
+    Ok(QueryResult { notices, ..QueryResult::inserted(count, as_of) })
 }
 
 /// Runs the query of an `INSERT` whose [`Target`] is among `tables`. The rows have the target's
@@ -92,7 +92,11 @@ pub(crate) async fn run_source(
     let schema = &stream.definition.schema;
     let input = insert_texts::keep_texts(&insert_times::rewrite(&statement.input, schema)?)?;
     let source = context.execute(None, &pinned, &planning, &input, CommandTag::Select).await?;
-    Ok(QueryResult { batches: insert_texts::read_bytes(source.batches, schema), ..source })
+    Ok(QueryResult {
+        batches: insert_texts::read_bytes(source.batches, schema),
+        values: None,
+        ..source
+    })
 }
 
 impl Target {

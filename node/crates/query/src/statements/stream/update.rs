@@ -9,6 +9,7 @@ use std::sync::Arc;
 use alluvium_core::schema::{Column, Computed};
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns::{OFFSET, PARTITION};
+use alluvium_formats::rows::key_hashes;
 use alluvium_formats::sql::ddl;
 use alluvium_formats::sql::dialect::Sql;
 use alluvium_sql::error::SqlError;
@@ -153,7 +154,7 @@ pub(super) async fn take_turn(
     stream: &Arc<Stream>,
 ) -> Result<(), SqlError> {
     let key: ArrayRef = Arc::new(Int64Array::from(vec![0]));
-    open.lock(stream, &[key], locks::options(context)).await?;
+    open.lock(stream, key_hashes(&[key]), locks::options(context)).await?;
     Ok(context.host.catch_up().await?)
 }
 

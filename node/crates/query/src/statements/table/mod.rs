@@ -115,7 +115,7 @@ async fn attempt_change(context: Context, change: &Change) -> Result<QueryResult
     let tag = change.verb.tag(count);
     let result = match returned {
         Some(rows) => QueryResult::of(rows, tag),
-        None if change.verb == Verb::Insert => QueryResult::inserted(count, Vec::new())?,
+        None if change.verb == Verb::Insert => QueryResult::inserted(count, Vec::new()),
         None => QueryResult::done(tag),
     };
     Ok(QueryResult { tag, as_of, notices: attempts.notices, ..result })

@@ -8,8 +8,9 @@ use alluvium_core::ids::PartitionNumber;
 use alluvium_core::schema::table::{NO_ROW, REPLACES};
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns::{OFFSET, PARTITION};
+use alluvium_formats::rows::key_hashes;
 use alluvium_sql::error::SqlError;
-use arrow::array::{ArrayRef, AsArray, BooleanArray, RecordBatch};
+use arrow::array::{AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::{Int32Type, Int64Type};
 
 use crate::context::stored::Found;
@@ -40,19 +41,18 @@ pub(crate) async fn lock(
         return Ok(Frontier::default());
     }
     let keys = table.definition.partition_by.iter().map(|key| Arc::clone(events.column(*key)));
-    let keys = Vec::from_iter(keys);
-    lock_keys(context, open, table, &keys, options).await
+    lock_hashes(context, open, table, key_hashes(&Vec::from_iter(keys)), options).await
 }
 
-/// Like [`lock`], but takes an array for each column of the key.
-pub(crate) async fn lock_keys(
+/// Like [`lock`], but takes the hashes of the keys.
+pub(crate) async fn lock_hashes(
     context: &Context,
     open: &dyn OpenTransaction,
     table: &Arc<Stream>,
-    keys: &[ArrayRef],
+    hashes: Vec<u64>,
     options: LockOptions,
 ) -> Result<Frontier, SqlError> {
-    let locked = open.lock(table, keys, options).await?;
+    let locked = open.lock(table, hashes, options).await?;
     if table.definition.schema.version() < locked.schema_version {
         check_present(context, table).await?;
     }

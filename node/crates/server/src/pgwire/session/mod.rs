@@ -335,7 +335,9 @@ impl Session {
             }
             return self.run_command(&command, Bound { sql, parameters: &[], formats }).await;
         }
-        let mut open = self.open(self.request(sql)).await?;
+        let mut request = self.request(sql);
+        request.value_rows_max = Some(u64::MAX);
+        let mut open = self.open(request).await?;
         let columns = portals::columns(open.schema(), &[])?;
         if let Some(columns) = &columns {
             columns.describe(&mut self.wire.out);

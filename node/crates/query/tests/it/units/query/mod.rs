@@ -2,6 +2,7 @@
 
 mod dictionary_like;
 mod distributed;
+mod draw_queue;
 mod exact_sum;
 mod fuzz;
 mod lookup;

@@ -2,6 +2,11 @@
 //!
 //! An expression is planned like the one column of a query over the stream's other columns, in
 //! PostgreSQL's dialect and UTC. Its value therefore does not depend on who appends.
+//!
+//! `plain` applies the common expressions to one row without arrays, and `scalar` evaluates them.
+
+pub(crate) mod plain;
+mod scalar;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -36,6 +41,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use futures::FutureExt;
 use parking_lot::Mutex;
 
+use self::scalar::Scalar;
 use crate::catalog::{Catalog, OneCatalog, Tables};
 use crate::sequences::{SessionSequences, functions};
 use crate::views::validation;
@@ -72,6 +78,8 @@ type CacheEntry = (Weak<Stream>, Arc<ComputedColumns>);
 #[derive(Debug)]
 struct Expression {
     code: Code,
+    /// The same expression for one row of plain values, if it has that form.
+    scalar: Option<Scalar>,
     /// The name of a function whose result may differ between calls.
     varying_function: Option<String>,
     /// True if the result may also differ between the rows of one statement.
@@ -346,11 +354,15 @@ impl Expression {
             }
             Ok(TreeNodeRecursion::Continue)
         })?;
-        let code = match is_per_batch {
-            true => Code::PerBatch(Box::new(planned)),
-            false => Code::Fixed(planned.physical(None)?),
+        let mut scalar = None;
+        let code = if is_per_batch {
+            Code::PerBatch(Box::new(planned))
+        } else {
+            let expr = planned.simplified(None)?;
+            scalar = Scalar::of(&expr, &planned.input);
+            Code::Fixed(planned.physical(expr)?)
         };
-        Ok(Expression { code, varying_function, is_volatile, reads })
+        Ok(Expression { code, scalar, varying_function, is_volatile, reads })
     }
 
     fn evaluate(
@@ -360,7 +372,9 @@ impl Expression {
     ) -> Result<ArrayRef, SqlError> {
         let value = match &self.code {
             Code::Fixed(physical) => physical.evaluate(rows)?,
-            Code::PerBatch(planned) => planned.physical(session)?.evaluate(rows)?,
+            Code::PerBatch(planned) => {
+                planned.physical(planned.simplified(session)?)?.evaluate(rows)?
+            }
         };
         Ok(value.into_array(rows.num_rows())?)
     }
@@ -437,10 +451,12 @@ impl Planned {
         Ok(self.expr.get_type(&self.input)?)
     }
 
-    fn physical(
-        &self,
-        session: Option<&SessionColumns>,
-    ) -> Result<Arc<dyn PhysicalExpr>, SqlError> {
+    fn physical(&self, simplified: Expr) -> Result<Arc<dyn PhysicalExpr>, SqlError> {
+        Ok(self.state.create_physical_expr(simplified, &self.input)?)
+    }
+
+    /// Returns the expression with the present time and the values of a session in it.
+    fn simplified(&self, session: Option<&SessionColumns>) -> Result<Expr, SqlError> {
         let context = SimplifyContext::builder()
             .with_schema(Arc::clone(&self.input))
             .with_config_options(Arc::clone(self.state.config_options()))
@@ -453,8 +469,7 @@ impl Planned {
             )?,
             None => self.expr.clone(),
         };
-        let expr = ExprSimplifier::new(context).simplify(expr)?;
-        Ok(self.state.create_physical_expr(expr, &self.input)?)
+        Ok(ExprSimplifier::new(context).simplify(expr)?)
     }
 }
 
