@@ -113,6 +113,7 @@ impl Translator<'_> {
         match expr {
             Expr::Column(column) => self.input.index_of_column(column).ok().map(Scalar::Column),
             Expr::Literal(..) => constant(expr).map(Scalar::Constant),
+            Expr::Alias(alias) => self.scalar(&alias.expr),
             Expr::Not(operand) => self.unary(Unary::Not, operand),
             Expr::IsNull(operand) => self.unary(Unary::IsNull, operand),
             Expr::IsNotNull(operand) => self.unary(Unary::IsNull, operand).map(Scalar::negated),
