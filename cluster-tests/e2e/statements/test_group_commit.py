@@ -116,6 +116,36 @@ class GroupCommit(case.Case):
         stored = self.node.sql("SELECT id FROM orders WHERE n = 1 ORDER BY id")
         self.assertEqual(stored, [(key,) for key in sorted(keys)])
 
+    def check_unique_values(self):
+        self.node.sql("""CREATE TABLE users (id INT PRIMARY KEY, mail TEXT UNIQUE, n INT DEFAULT 1)
+            WITH (partitions = 3)""")
+        insert = "INSERT INTO users VALUES (%s, %s) RETURNING n"
+        update = "UPDATE users SET mail = %s WHERE id = %s RETURNING n"
+        keys = itertools.count()
+
+        # Inserts of different values commit together.
+        before = metric(self.node, "transactions_committed_total")
+        found = self.crowd(lambda it, *place: outcome(it, insert, next(keys), f"own {place}"))
+        self.assertEqual(set(found), {1})
+        self.assertLess(metric(self.node, "transactions_committed_total") - before, len(found))
+
+        # Four clients want each value, and some a value that is stored already.
+        def compete(session, client, turn):
+            mail = f"own {(client, turn)}" if client < 4 else f"shared {client // 4} {turn}"
+            return outcome(session, insert, next(keys), mail)
+
+        self.assertEqual(Counter(self.crowd(compete)), {1: 5 * 12, "23505": (CLIENTS - 5) * 12})
+
+        # No order of two statements lets their rows exchange values.
+        def exchange(session, client, _):
+            return outcome(session, update, mails[client ^ 1], client)
+
+        mails = dict(self.node.sql(f"SELECT id, mail FROM users WHERE id < {CLIENTS}"))
+        self.assertIsNone(outcome(self.sessions[0], update, "builds the point plan", -1))
+        self.assertLessEqual(set(self.crowd(exchange, 1)), {"23505", "40P01"})
+        counts = self.node.sql("SELECT count(*), count(DISTINCT mail) FROM users")
+        self.assertEqual(counts, [((CLIENTS + 5) * 12,) * 2])
+
     def test_no_write_fails_while_other_columns_change(self):
         self.start(1)
         changes = ["ADD COLUMN a INT", "RENAME COLUMN a TO b", "DROP COLUMN b"] * 5
@@ -144,6 +174,7 @@ class GroupCommit(case.Case):
         self.check_conflicts()
         self.check_locked_row()
         self.check_serial_keys()
+        self.check_unique_values()
         rows = self.node.sql("SELECT * FROM t ORDER BY id")
         with killed(self.node):
             pass
@@ -160,6 +191,7 @@ class GroupCommit(case.Case):
             return client % 3, outcome(session, ADD, 1, client % 3)
 
         self.start(3)
+        self.check_unique_values()
         found = self.crowd(add)
         written = [(key, value) for key, value in found if isinstance(value, int)]
         doubtful = sum(value == "40003" for _, value in found)

@@ -8,7 +8,7 @@ import random
 import re
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from uuid import UUID
 
@@ -94,6 +94,24 @@ PLAIN = {
     "at": ("TIMESTAMP", datetime(2026, 2, 3, 4), datetime(1901, 2, 3, 4, 5, 6, 7)),
     "zoned": ("TIMESTAMPTZ", datetime(2026, 2, 3, tzinfo=UTC), datetime(1969, 1, 1, tzinfo=UTC)),
 }
+#: Further plain columns, which are no keys of a fold's point plan.
+FURTHER = {
+    "raw": ("BYTEA", b"", bytes(range(256))),
+    "opens": ("TIME", time(8, 30), time(23, 59, 59, 999_999)),
+    "span": ("INTERVAL", timedelta(hours=24), timedelta(days=-3, microseconds=1)),
+    "words": ("TEXT[]", [], ["", None, "NULL", 'a "b", {c}\\']),
+    "counts": ("BIGINT[]", [1], [None, -(2**63)]),
+    "weights": ("FLOAT8[]", [0.0, 0.5], [None]),
+    "tokens": ("UUID[]", [UUID(int=1)], [UUID(int=2**128 - 1), None]),
+}
+#: For some of those, texts that a cast reads in other ways, or refuses.
+SPELLINGS = {
+    "raw": ["\\x0aFF", "plain", "\\x0a ff", "\\x0", "a\\\\b", "\\101"],
+    "opens": ["08:30:00", "8:30", "24:00:00", "23:59:60", "01:02:03.0000005", "01:02:03+02"],
+    "span": ["1 day", "1.5 mons", "5", "1-2", "P1Y2DT3.5S", "1 day ago", "1.5 us", "soon"],
+    "words": ["{a}", "{ a b ,null}", "{a,,b}", "{{a}}", "[0:0]={a}", '["a"]', "a"],
+    "counts": ["{1}", "{+1, 02}", '{" 1"}', "{1.5}", "{1e3}", "{}", "{,}", f"{{{2**63}}}"],
+}
 MEASURED = ["measures WHERE third", "sets WHERE id"]
 
 #: The number of groups from which a ranking is stored.
@@ -138,11 +156,11 @@ PLANNED_RANKINGS = [
 ]
 
 
-def plain_statements():
-    """Returns statements on the table `plain` and the stream `log`, which have those columns."""
-    rows = [[column[place] for column in PLAIN.values()] for place in (1, 2)]
+def plain_statements(columns):
+    """Returns statements on the table `plain` and the stream `log`, which have these columns."""
+    rows = [[column[place] for column in columns.values()] for place in (1, 2)]
     # The driver chooses types by the values, and the first run with any types is planned.
-    rows = [(number, *row) for number, row in enumerate([*rows, [None] * len(PLAIN)] * 2)]
+    rows = [(number, *row) for number, row in enumerate([*rows, [None] * len(columns)] * 2)]
     marks = ", ".join(["%s"] * len(rows[0]))
     keys = [(number,) for number in range(len(rows) + 1)]
     select = ("SELECT * FROM plain WHERE id = %s", keys)
@@ -338,21 +356,24 @@ class PointPlans(case.Case):
         self.compare(*RANGES[0])
 
     def test_plain_values_of_each_type(self):
-        columns = ", ".join(f"{name} {column[0]}" for name, column in PLAIN.items())
+        statements = plain_statements(PLAIN | FURTHER)
+        columns = ", ".join(f"{name} {column[0]}" for name, column in (PLAIN | FURTHER).items())
         self.start(
             1,
             OBJECTS[0],
             f"CREATE TABLE plain (id INT PRIMARY KEY, {columns})",
             f"CREATE STREAM log (id INT NOT NULL, {columns}) PARTITION BY (id)",
         )
-        select, _ = plain_statements()[-1]
+        select, _ = statements[-1]
         for change in [
             "ALTER TABLE plain ADD COLUMN tier INT NOT NULL DEFAULT 3",
             "ALTER TABLE plain ALTER COLUMN middle TYPE BIGINT",
             "ALTER TABLE plain ADD COLUMN tags TEXT[] DEFAULT '{a}'",
+            "ALTER TABLE plain ADD COLUMN pair STRUCT<n INT>",
+            "ALTER TABLE plain DROP COLUMN pair",
             "ALTER TABLE plain DROP COLUMN tags",
         ]:
-            self.check(plain_statements())
+            self.check(statements)
             self.compare("SELECT _partition, * FROM log ORDER BY id, _offset", [()])
 
             # A statement keeps the types that were described to its client.
@@ -370,9 +391,27 @@ class PointPlans(case.Case):
         ]
         self.assertEqual(*found)
 
+    def test_spellings_and_long_lists(self):
+        columns = ", ".join(f"{name} {FURTHER[name][0]}" for name in SPELLINGS)
+        self.start(1, OBJECTS[0], f"CREATE TABLE plain (id INT PRIMARY KEY, {columns})")
+        self.define("INSERT INTO plain (id) VALUES (1)")
+        for (name, texts), is_prepared in itertools.product(SPELLINGS.items(), (True, False)):
+            update = f"UPDATE plain SET {name} = %s WHERE id = 1 RETURNING {name}"
+            self.check([(update, [(text,) for text in texts * 2])], is_prepared)
+
+        # A list of more than 4,096 items is not plain.
+        for count in (4_096, 4_097):
+            self.compare("UPDATE plain SET counts = %s WHERE id = 1", [([7] * count,)] * 2)
+            self.check(
+                [
+                    ("UPDATE plain SET raw = %s WHERE id = 1 RETURNING *", [(b"a",), (b"b",)]),
+                    ("SELECT * FROM plain WHERE id = %s", KEYS),
+                ]
+            )
+
     def test_keys_of_each_type(self):
         self.start(1, OBJECTS[0])
-        for name, (kind, *values) in PLAIN.items():
+        for name, (kind, *values) in [*PLAIN.items(), *list(FURTHER.items())[:2]]:
             # A primary key cannot have a float.
             if kind in ("REAL", "DOUBLE PRECISION"):
                 continue
@@ -383,6 +422,7 @@ class PointPlans(case.Case):
                 self.check([(text, runs * 3)])
             self.compare(f"UPDATE by_{name} SET n = %s WHERE id = %s", [(None, values[0])] * 2)
             self.compare(f"SELECT * FROM by_{name} ORDER BY id", [()])
+            self.check([(f"SELECT * FROM by_{name} ORDER BY id LIMIT %s", [(1,), (2,), (3,)])])
 
     def test_keys_that_share_a_column(self):
         """A search of recent events must compare all columns of a key, also in a block."""
@@ -500,7 +540,7 @@ class PointPlans(case.Case):
     def test_groups_of_each_type(self):
         columns = ", ".join(f"{name} {column[0]}" for name, column in PLAIN.items())
         self.start(1, OBJECTS[0], f"CREATE STREAM log (id INT, {columns}) WITH (partitions = 2)")
-        self.compare(*plain_statements()[2])
+        self.compare(*plain_statements(PLAIN)[2])
         ordered = [name for name in PLAIN if name not in ("flag", "token")]
         measures = [
             *(f"{end}({name}) AS {end}_{name}" for name in ordered for end in ("min", "max")),

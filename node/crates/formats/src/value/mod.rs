@@ -11,15 +11,20 @@ use std::sync::Arc;
 
 use alluvium_core::routing::KeyBytes;
 use arrow::array::{
-    Array, ArrayRef, AsArray as _, BooleanArray, PrimitiveArray, RecordBatch, StringArray,
-    StringViewArray, new_null_array,
+    Array, ArrayRef, AsArray as _, BinaryArray, BinaryViewArray, BooleanArray, ListArray,
+    PrimitiveArray, RecordBatch, StringArray, StringViewArray, new_null_array,
 };
+use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{SortOptions, cast, concat};
 use arrow::datatypes::{
-    ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type,
-    Int32Type, Int64Type, SchemaRef, TimeUnit, TimestampMicrosecondType,
+    ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, FieldRef, Float32Type, Float64Type,
+    Int16Type, Int32Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
+    SchemaRef, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
 };
 use arrow::error::ArrowError;
+
+/// The most items of a plain list. A longer one takes much less memory as an Arrow array.
+pub const LIST_ITEMS_MAX: usize = 4_096;
 
 /// The value of a column. All but [`Value::Other`] are *plain*.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,23 +47,41 @@ pub enum Value {
     Numeric(i128, u8, i8),
     /// Any type that is stored as text.
     Text(String),
+    /// `BYTEA`
+    Bytes(Vec<u8>),
     /// Days since 1970.
     Date(i32),
+    /// Microseconds since midnight.
+    Time(i64),
     /// Microseconds since 1970.
     Timestamp(i64),
     /// Microseconds since 1970 in UTC.
     TimestampTz(i64),
-    /// A value of any other type, as the only element of an array.
+    /// `INTERVAL`
+    Interval(IntervalMonthDayNano),
+    /// At most [`LIST_ITEMS_MAX`] plain values, none of which is a list.
+    List(Vec<Value>),
+    /// Any other value, as the only element of an array.
     Other(ArrayRef),
 }
 
-/// Returns true if the values of a type are plain.
+/// Returns true if the values of a type are plain, except for long lists.
 #[must_use]
 pub fn is_plain(data_type: &DataType) -> bool {
-    use DataType::{Boolean, Date32, Float32, Float64, Int16, Int32, Int64, Utf8, Utf8View};
-    matches!(data_type, Boolean | Int16 | Int32 | Int64 | Float32 | Float64 | Date32)
-        || matches!(data_type, Utf8 | Utf8View | DataType::Decimal128(..))
-        || matches!(data_type, DataType::Timestamp(TimeUnit::Microsecond, _))
+    match data_type {
+        DataType::List(item) => !item.data_type().is_nested() && is_plain(item.data_type()),
+        other => is_ordered(other) || *other == DataType::Interval(IntervalUnit::MonthDayNano),
+    }
+}
+
+/// Returns true if the values of a type are plain, and can be compared and be used as keys.
+#[must_use]
+pub fn is_ordered(data_type: &DataType) -> bool {
+    use DataType::{Binary, BinaryView, Boolean, Date32, Decimal128, Time64, Timestamp};
+    use DataType::{Float32, Float64, Int16, Int32, Int64, Utf8, Utf8View};
+    matches!(data_type, Boolean | Int16 | Int32 | Int64 | Float32 | Float64 | Decimal128(..))
+        || matches!(data_type, Utf8 | Utf8View | Binary | BinaryView | Date32)
+        || matches!(data_type, Time64(TimeUnit::Microsecond) | Timestamp(TimeUnit::Microsecond, _))
 }
 
 impl Value {
@@ -80,10 +103,25 @@ impl Value {
             }
             DataType::Utf8 => Value::Text(array.as_string::<i32>().value(row).into()),
             DataType::Utf8View => Value::Text(array.as_string_view().value(row).into()),
+            DataType::Binary => Value::Bytes(array.as_binary::<i32>().value(row).into()),
+            DataType::BinaryView => Value::Bytes(array.as_binary_view().value(row).into()),
             DataType::Date32 => Value::Date(array.as_primitive::<Date32Type>().value(row)),
+            DataType::Time64(TimeUnit::Microsecond) => {
+                Value::Time(array.as_primitive::<Time64MicrosecondType>().value(row))
+            }
             DataType::Timestamp(TimeUnit::Microsecond, zone) => {
                 let micros = array.as_primitive::<TimestampMicrosecondType>().value(row);
                 if zone.is_some() { Value::TimestampTz(micros) } else { Value::Timestamp(micros) }
+            }
+            DataType::Interval(IntervalUnit::MonthDayNano) => {
+                Value::Interval(array.as_primitive::<IntervalMonthDayNanoType>().value(row))
+            }
+            list @ DataType::List(_) if is_plain(list) => {
+                let items = array.as_list::<i32>().value(row);
+                if LIST_ITEMS_MAX < items.len() {
+                    return Value::Other(array.slice(row, 1));
+                }
+                Value::List((0..items.len()).map(|item| Value::at(&items, item)).collect())
             }
             _ => Value::Other(array.slice(row, 1)),
         }
@@ -95,6 +133,9 @@ impl Value {
         if let (Value::Text(text), Some(texts)) = (self, array.as_string_view_opt()) {
             return texts.is_valid(row) && texts.value(row) == text;
         }
+        if let (Value::Bytes(bytes), Some(all)) = (self, array.as_binary_view_opt()) {
+            return all.is_valid(row) && all.value(row) == bytes;
+        }
         match (self, Value::at(array, row)) {
             (Value::Real(one), Value::Real(other)) => one.to_bits() == other.to_bits(),
             (Value::Double(one), Value::Double(other)) => one.to_bits() == other.to_bits(),
@@ -102,7 +143,7 @@ impl Value {
         }
     }
 
-    /// Compares plain values of one column as `ORDER BY` does. Any others count as equal.
+    /// Compares values of one [ordered](is_ordered) type as `ORDER BY` does. Others count as equal.
     #[must_use]
     pub fn compare(&self, other: &Value, options: SortOptions) -> Ordering {
         let null = if options.nulls_first { Ordering::Less } else { Ordering::Greater };
@@ -119,12 +160,14 @@ impl Value {
             (Value::Integer(one), Value::Integer(other))
             | (Value::Date(one), Value::Date(other)) => one.cmp(other),
             (Value::BigInt(one), Value::BigInt(other))
+            | (Value::Time(one), Value::Time(other))
             | (Value::Timestamp(one), Value::Timestamp(other))
             | (Value::TimestampTz(one), Value::TimestampTz(other)) => one.cmp(other),
             (Value::Real(one), Value::Real(other)) => floats((*one).into(), (*other).into()),
             (Value::Double(one), Value::Double(other)) => floats(*one, *other),
             (Value::Numeric(one, ..), Value::Numeric(other, ..)) => one.cmp(other),
             (Value::Text(one), Value::Text(other)) => one.cmp(other),
+            (Value::Bytes(one), Value::Bytes(other)) => one.cmp(other),
             _ => Ordering::Equal,
         };
         if options.descending { ascending.reverse() } else { ascending }
@@ -137,6 +180,9 @@ impl Value {
             (Value::Numeric(_, precision, scale), _) => {
                 *data_type == DataType::Decimal128(*precision, *scale)
             }
+            (Value::List(items), DataType::List(field)) => {
+                items.iter().all(|item| item.has_type(field.data_type()))
+            }
             (Value::Null, _)
             | (Value::Boolean(_), DataType::Boolean)
             | (Value::SmallInt(_), DataType::Int16)
@@ -145,7 +191,10 @@ impl Value {
             | (Value::Real(_), DataType::Float32)
             | (Value::Double(_), DataType::Float64)
             | (Value::Text(_), DataType::Utf8 | DataType::Utf8View)
+            | (Value::Bytes(_), DataType::Binary | DataType::BinaryView)
             | (Value::Date(_), DataType::Date32)
+            | (Value::Time(_), DataType::Time64(TimeUnit::Microsecond))
+            | (Value::Interval(_), DataType::Interval(IntervalUnit::MonthDayNano))
             | (Value::Timestamp(_), DataType::Timestamp(TimeUnit::Microsecond, None))
             | (Value::TimestampTz(_), DataType::Timestamp(TimeUnit::Microsecond, Some(_))) => true,
             _ => false,
@@ -166,15 +215,21 @@ pub fn row_bytes(row: &[Value]) -> usize {
         Value::Null | Value::Boolean(_) => 1,
         Value::SmallInt(_) => 2,
         Value::Integer(_) | Value::Real(_) | Value::Date(_) => 4,
-        Value::BigInt(_) | Value::Double(_) | Value::Timestamp(_) | Value::TimestampTz(_) => 8,
-        Value::Numeric(..) => 16,
+        Value::BigInt(_)
+        | Value::Double(_)
+        | Value::Time(_)
+        | Value::Timestamp(_)
+        | Value::TimestampTz(_) => 8,
+        Value::Numeric(..) | Value::Interval(_) => 16,
         Value::Text(text) => 4 + text.len(),
+        Value::Bytes(bytes) => 4 + bytes.len(),
+        Value::List(items) => 4 + row_bytes(items),
         Value::Other(array) => crate::rows::own_column_bytes(array),
     });
     sizes.sum()
 }
 
-/// Returns the hash that [`crate::rows::key_hashes`] gives a key, if all its values are plain.
+/// Returns the hash that [`crate::rows::key_hashes`] gives a key, if its types are all ordered.
 #[must_use]
 pub fn key_hash(key: &[Value]) -> Option<u64> {
     let mut bytes = KeyBytes::new();
@@ -184,14 +239,18 @@ pub fn key_hash(key: &[Value]) -> Option<u64> {
             Value::Boolean(flag) => bytes.push_bool(*flag),
             Value::SmallInt(number) => bytes.push_i64((*number).into()),
             Value::Integer(number) | Value::Date(number) => bytes.push_i64((*number).into()),
-            Value::BigInt(number) | Value::Timestamp(number) | Value::TimestampTz(number) => {
+            Value::BigInt(number)
+            | Value::Time(number)
+            | Value::Timestamp(number)
+            | Value::TimestampTz(number) => {
                 bytes.push_i64(*number);
             }
             Value::Real(number) => bytes.push_f64((*number).into()),
             Value::Double(number) => bytes.push_f64(*number),
             Value::Numeric(units, _, scale) => bytes.push_i128(*units, (*scale).try_into().ok()?),
             Value::Text(text) => bytes.push_text(text),
-            Value::Other(_) => return None,
+            Value::Bytes(value) => bytes.push_bytes(value),
+            Value::Interval(_) | Value::List(_) | Value::Other(_) => return None,
         }
     }
     Some(alluvium_core::routing::hash(bytes.as_slice()))
@@ -210,12 +269,17 @@ pub fn batch_of(schema: &SchemaRef, rows: &[&[Value]]) -> Result<RecordBatch, Ar
     RecordBatch::try_new(Arc::clone(schema), columns.collect::<Result<_, _>>()?)
 }
 
-fn array_of(data_type: &DataType, values: &[&Value]) -> Result<ArrayRef, ArrowError> {
+/// Builds one column of such a batch.
+///
+/// # Errors
+/// Fails if a value does not fit the type.
+pub fn array_of(data_type: &DataType, values: &[&Value]) -> Result<ArrayRef, ArrowError> {
     let mismatch = || ArrowError::CastError(format!("a value is not of type {data_type}"));
-    if !is_plain(data_type) {
+    if !is_plain(data_type) || values.iter().any(|value| matches!(value, Value::Other(_))) {
         let arrays = values.iter().map(|value| match value {
             Value::Null => Ok(new_null_array(data_type, 1)),
             Value::Other(array) => cast(array, data_type),
+            plain if is_plain(data_type) => array_of(data_type, &[plain]),
             _ => Err(mismatch()),
         });
         let arrays = arrays.collect::<Result<Vec<_>, _>>()?;
@@ -241,6 +305,15 @@ fn array_of(data_type: &DataType, values: &[&Value]) -> Result<ArrayRef, ArrowEr
         DataType::Utf8View => {
             Arc::new(StringViewArray::from_iter(contents!(Value::Text(it) => it)))
         }
+        DataType::Binary => {
+            Arc::new(BinaryArray::from(Vec::from_iter(contents!(Value::Bytes(it) => &it[..]))))
+        }
+        DataType::BinaryView => {
+            Arc::new(BinaryViewArray::from_iter(contents!(Value::Bytes(it) => it)))
+        }
+        DataType::List(item) => {
+            lists(item, &Vec::from_iter(contents!(Value::List(it) => &it[..])))?
+        }
         DataType::Int16 => numbers::<Int16Type>(data_type, contents!(Value::SmallInt(it) => *it)),
         DataType::Int32 => numbers::<Int32Type>(data_type, contents!(Value::Integer(it) => *it)),
         DataType::Int64 => numbers::<Int64Type>(data_type, contents!(Value::BigInt(it) => *it)),
@@ -250,11 +323,26 @@ fn array_of(data_type: &DataType, values: &[&Value]) -> Result<ArrayRef, ArrowEr
         DataType::Decimal128(..) => {
             numbers::<Decimal128Type>(data_type, contents!(Value::Numeric(it, ..) => *it))
         }
+        DataType::Time64(_) => {
+            numbers::<Time64MicrosecondType>(data_type, contents!(Value::Time(it) => *it))
+        }
+        DataType::Interval(_) => {
+            numbers::<IntervalMonthDayNanoType>(data_type, contents!(Value::Interval(it) => *it))
+        }
         _timestamp => numbers::<TimestampMicrosecondType>(
             data_type,
             contents!(Value::Timestamp(it) | Value::TimestampTz(it) => *it),
         ),
     })
+}
+
+fn lists(item: &FieldRef, lists: &[Option<&[Value]>]) -> Result<ArrayRef, ArrowError> {
+    let offsets = OffsetBuffer::from_lengths(lists.iter().map(|list| list.map_or(0, <[_]>::len)));
+    let items = Vec::from_iter(lists.iter().flatten().copied().flatten());
+    let items = array_of(item.data_type(), &items)?;
+    let nulls = NullBuffer::from_iter(lists.iter().map(Option::is_some));
+    let nulls = (nulls.null_count() != 0).then_some(nulls);
+    Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, items, nulls)?))
 }
 
 /// Builds an array, which has a null mask only if it needs one.
@@ -270,13 +358,13 @@ fn numbers<T: ArrowPrimitiveType>(
 
 #[cfg(test)]
 mod tests {
-    use arrow::array::{BinaryArray, Int64Array, make_comparator};
+    use arrow::array::{Int64Array, StructArray, make_comparator};
     use arrow::datatypes::{Field, Schema};
 
     use super::*;
     use crate::rows::key_hashes;
 
-    /// Returns a batch with the numbers 0 and 7, and a null, in each plain type and in two others.
+    /// Returns a batch with the numbers 0 and 7, and a null, in each plain type and a struct.
     fn sample() -> RecordBatch {
         let zoned = DataType::Timestamp(TimeUnit::Microsecond, Some("+00:00".into()));
         let types = [
@@ -290,6 +378,13 @@ mod tests {
         let mut columns =
             Vec::from_iter(types.concat().iter().map(|it| cast(&numbers, it).unwrap()));
         columns.push(Arc::new(BinaryArray::from(vec![Some(&b""[..]), None, Some(b"7")])));
+        let days = [Some(0), None, Some(7)].map(|it| Some(IntervalMonthDayNano::new(0, it?, 0)));
+        columns.push(Arc::new(PrimitiveArray::<IntervalMonthDayNanoType>::from_iter(days)));
+        let lists = [Some(vec![]), None, Some(vec![Some(7), None])];
+        columns.push(Arc::new(ListArray::from_iter_primitive::<Int64Type, _, _>(lists)));
+        let members = vec![Field::new("n", DataType::Int64, true)].into();
+        let nulls = numbers.nulls().cloned();
+        columns.push(Arc::new(StructArray::new(members, vec![Arc::new(numbers)], nulls)));
         let fields = columns.iter().map(|column| Field::new("c", column.data_type().clone(), true));
         RecordBatch::try_new(Arc::new(Schema::new(Vec::from_iter(fields))), columns).unwrap()
     }
@@ -303,10 +398,20 @@ mod tests {
     }
 
     #[test]
+    fn a_long_list_stays_an_array_and_shares_a_column_with_plain_ones() {
+        let lists = [LIST_ITEMS_MAX, LIST_ITEMS_MAX + 1].map(|count| Some(vec![Some(7); count]));
+        let lists = ListArray::from_iter_primitive::<Int64Type, _, _>(lists);
+        let values = [0, 1].map(|row| Value::at(&lists, row));
+        assert!(matches!(values, [Value::List(_), Value::Other(_)]));
+        let built = array_of(lists.data_type(), &values.each_ref()).unwrap();
+        assert_eq!(built.as_list::<i32>(), &lists);
+    }
+
+    #[test]
     fn plain_values_sort_like_those_in_an_array() {
         let first = SortOptions::default();
         let batch = sample();
-        for column in batch.columns().iter().filter(|column| is_plain(column.data_type())) {
+        for column in batch.columns().iter().filter(|column| is_ordered(column.data_type())) {
             for options in [first, first.desc(), first.nulls_last(), !first] {
                 let expected = make_comparator(column, column, options).unwrap();
                 for (one, other) in [(0, 0), (0, 1), (0, 2), (1, 1), (1, 2), (2, 0)] {
@@ -325,7 +430,7 @@ mod tests {
         for column in sample().columns() {
             for (row, hash) in key_hashes(&[Arc::clone(column)]).into_iter().enumerate() {
                 let value = Value::at(column, row);
-                let is_hashed = is_plain(column.data_type()) || value == Value::Null;
+                let is_hashed = is_ordered(column.data_type()) || value == Value::Null;
                 assert_eq!(key_hash(std::slice::from_ref(&value)), is_hashed.then_some(hash));
                 assert_eq!(Vec::from_iter((0..3).filter(|it| value.is_at(column, *it))), [row]);
             }

@@ -4,17 +4,19 @@
 //!
 //! ```text
 //! fixed width:  1 | big-endian, sign flipped        null: ff | zeros
-//! text:         2 | blocks       empty: 1           null: ff
+//! text, bytes:  2 | blocks       empty: 1           null: ff
+//! list:         2 | blocks of an item | … | 1       null: ff
 //! block:        8 bytes, or 32 from the fifth on | ff, or in the last one the bytes used
 //! ```
 //!
 //! With nulls first, a null begins with 0. A descending column inverts the bytes of its values,
-//! except for the 1 before one of fixed width.
+//! except for the 1 before one of fixed width. The content of an item's blocks is that item as an
+//! ascending column.
 
 use arrow::compute::SortOptions;
-use arrow::datatypes::{DataType, TimeUnit};
+use arrow::datatypes::{DataType, IntervalMonthDayNano, IntervalUnit, TimeUnit};
 
-use super::{Value, is_plain};
+use super::{LIST_ITEMS_MAX, Value, is_plain};
 
 const VALID: u8 = 1;
 const NULL_FIRST: u8 = 0;
@@ -29,7 +31,7 @@ fn block_sizes() -> impl Iterator<Item = usize> {
     [8; 4].into_iter().chain(std::iter::repeat(32))
 }
 
-/// Encodes ascending columns. Returns `None` if one of its values is null or not plain.
+/// Encodes ascending columns. Returns `None` if one of its values is null or has no order.
 #[must_use]
 pub fn encode_key(key: &[Value]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(32);
@@ -40,14 +42,18 @@ pub fn encode_key(key: &[Value]) -> Option<Vec<u8>> {
             Value::Integer(number) | Value::Date(number) => {
                 put_signed(number.to_be_bytes(), &mut bytes);
             }
-            Value::BigInt(number) | Value::Timestamp(number) | Value::TimestampTz(number) => {
+            Value::BigInt(number)
+            | Value::Time(number)
+            | Value::Timestamp(number)
+            | Value::TimestampTz(number) => {
                 put_signed(number.to_be_bytes(), &mut bytes);
             }
             Value::Real(number) => put_signed(in_order(number.to_be_bytes()), &mut bytes),
             Value::Double(number) => put_signed(in_order(number.to_be_bytes()), &mut bytes),
             Value::Numeric(units, ..) => put_signed(units.to_be_bytes(), &mut bytes),
             Value::Text(text) => put_text(text.as_bytes(), &mut bytes),
-            Value::Null | Value::Other(_) => return None,
+            Value::Bytes(value) => put_text(value, &mut bytes),
+            Value::Null | Value::Interval(_) | Value::List(_) | Value::Other(_) => return None,
         }
     }
     Some(bytes)
@@ -91,7 +97,8 @@ pub fn can_decode<'a>(
 }
 
 /// Decodes the first `width` columns of a row. `columns` has the index, the type and the order of
-/// each, as they are encoded. Returns `None` if the row is malformed, or unless [`can_decode`].
+/// each, as they are encoded. Returns `None` if the row is malformed or has a long list, or unless
+/// [`can_decode`].
 pub fn decode<'a>(
     columns: impl Iterator<Item = (usize, &'a DataType, SortOptions)>,
     bytes: &[u8],
@@ -121,10 +128,11 @@ impl Reader<'_> {
     fn value(&mut self, data_type: &DataType) -> Option<Value> {
         let marker = *self.bytes.split_off_first()?;
         let value = match data_type {
-            DataType::Utf8 | DataType::Utf8View if marker ^ self.mask == TEXT => {
-                Value::Text(self.text()?)
+            DataType::Utf8 | DataType::Utf8View => {
+                Value::Text(String::from_utf8(self.blocks(marker)?).ok()?)
             }
-            DataType::Utf8 | DataType::Utf8View => Value::Text(String::new()),
+            DataType::Binary | DataType::BinaryView => Value::Bytes(self.blocks(marker)?),
+            DataType::List(item) => Value::List(self.items(marker, item.data_type())?),
             DataType::Boolean => Value::Boolean(self.byte()? != 0),
             DataType::Int16 => Value::SmallInt(i16::from_be_bytes(self.signed()?)),
             DataType::Int32 => Value::Integer(i32::from_be_bytes(self.signed()?)),
@@ -135,6 +143,16 @@ impl Reader<'_> {
                 Value::Numeric(i128::from_be_bytes(self.signed()?), precision, scale)
             }
             DataType::Date32 => Value::Date(i32::from_be_bytes(self.signed()?)),
+            DataType::Time64(TimeUnit::Microsecond) => {
+                Value::Time(i64::from_be_bytes(self.signed()?))
+            }
+            DataType::Interval(IntervalUnit::MonthDayNano) => {
+                Value::Interval(IntervalMonthDayNano {
+                    months: i32::from_be_bytes(self.signed()?),
+                    days: i32::from_be_bytes(self.signed()?),
+                    nanoseconds: i64::from_be_bytes(self.signed()?),
+                })
+            }
             DataType::Timestamp(TimeUnit::Microsecond, zone) => {
                 let micros = i64::from_be_bytes(self.signed()?);
                 if zone.is_some() { Value::TimestampTz(micros) } else { Value::Timestamp(micros) }
@@ -155,8 +173,12 @@ impl Reader<'_> {
         Some(number)
     }
 
-    fn text(&mut self) -> Option<String> {
+    /// Returns the content of the blocks that follow `marker`.
+    fn blocks(&mut self, marker: u8) -> Option<Vec<u8>> {
         let mut text = Vec::new();
+        if marker ^ self.mask != TEXT {
+            return Some(text);
+        }
         for size in block_sizes() {
             let block = self.bytes.split_off(..size)?;
             let used = self.byte()?;
@@ -166,7 +188,20 @@ impl Reader<'_> {
                 break;
             }
         }
-        String::from_utf8(text).ok()
+        Some(text)
+    }
+
+    /// Returns the items of the list that begins with `marker`.
+    fn items(&mut self, mut marker: u8, data_type: &DataType) -> Option<Vec<Value>> {
+        let mut items = Vec::new();
+        while marker ^ self.mask == TEXT {
+            if items.len() == LIST_ITEMS_MAX {
+                return None;
+            }
+            items.push(Reader { bytes: &self.blocks(marker)?, mask: 0 }.value(data_type)?);
+            marker = *self.bytes.split_off_first()?;
+        }
+        Some(items)
     }
 }
 
@@ -180,7 +215,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::value::batch_of;
+    use crate::value::{batch_of, is_ordered};
 
     const ASCENDING: SortOptions = SortOptions { descending: false, nulls_first: false };
 
@@ -190,7 +225,13 @@ mod tests {
         let texts = [DataType::Utf8View, DataType::Utf8, DataType::Boolean];
         let integers = [DataType::Int16, DataType::Int32, DataType::Int64];
         let fractions = [DataType::Float32, DataType::Float64, DataType::Decimal128(38, 2)];
-        [texts, integers, fractions, [DataType::Date32, time(None), time(Some("+00:00"))]].concat()
+        let times = [DataType::Date32, time(None), time(Some("+00:00"))];
+        let others =
+            [DataType::Binary, DataType::BinaryView, DataType::Time64(TimeUnit::Microsecond)];
+        let list = |item| DataType::new_list(item, true);
+        let interval = DataType::Interval(IntervalUnit::MonthDayNano);
+        let unordered = [interval, list(DataType::Utf8), list(DataType::Int64)];
+        [texts, integers, fractions, times, others, unordered].concat()
     }
 
     /// Returns a row of [`types`].
@@ -206,6 +247,12 @@ mod tests {
             [Value::SmallInt(number as i16), Value::Integer(number as i32), Value::BigInt(number)],
             [Value::Real(float as f32), Value::Double(float), Value::Numeric(units, 38, 2)],
             [Value::Date(number as i32), Value::Timestamp(number), Value::TimestampTz(number)],
+            [Value::Bytes(text.into()), Value::Bytes(vec![0xff; text.len()]), Value::Time(number)],
+            [
+                Value::Interval(IntervalMonthDayNano::new(number as i32, -1, number)),
+                Value::List(text.split('a').map(|item| Value::Text(item.into())).collect()),
+                Value::List([Value::BigInt(number), Value::Null][..text.len() % 3].to_vec()),
+            ],
         ]
         .concat()
     }
@@ -215,18 +262,20 @@ mod tests {
     }
 
     fn encoded_by_arrow(row: &[Value], options: SortOptions) -> Vec<u8> {
-        let fields = Vec::from_iter(types().into_iter().map(|it| Field::new("c", it, true)));
+        let types = || types().into_iter().take(row.len());
+        let fields = Vec::from_iter(types().map(|it| Field::new("c", it, true)));
         let batch = batch_of(&Arc::new(Schema::new(fields)), &[row]).unwrap();
-        let fields = types().into_iter().map(|it| SortField::new_with_options(it, options));
+        let fields = types().map(|it| SortField::new_with_options(it, options));
         let rows = RowConverter::new(fields.collect()).unwrap().convert_columns(batch.columns());
         rows.unwrap().row(0).data().to_vec()
     }
 
     proptest! {
         #[test]
-        fn the_bytes_are_those_of_arrow(text in "[aÿ\\x00]{0,70}", number: i64, nulls: u16) {
+        fn the_bytes_are_those_of_arrow(text in "[aÿ\\x00]{0,70}", number: i64, nulls: u32) {
             let mut row = row(&text, number);
-            prop_assert_eq!(encode_key(&row), Some(encoded_by_arrow(&row, ASCENDING)));
+            let key = &row[..types().iter().take_while(|it| is_ordered(it)).count()];
+            prop_assert_eq!(encode_key(key), Some(encoded_by_arrow(key, ASCENDING)));
 
             (0..row.len()).filter(|it| nulls >> it & 1 == 1).for_each(|it| row[it] = Value::Null);
             for options in [ASCENDING, ASCENDING.desc(), ASCENDING.nulls_first(), !ASCENDING] {

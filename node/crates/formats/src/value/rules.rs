@@ -32,10 +32,12 @@ pub fn canonicalize(column: &Column, value: &mut Value) -> bool {
     }
 }
 
-/// Returns true if a row has a value in each column that is NOT NULL, and fits into a batch.
+/// Returns true if a row is plain, has a value in each column that is NOT NULL, and fits into a
+/// batch.
 #[must_use]
 pub fn is_complete(schema: &StreamSchema, row: &[Value]) -> bool {
     let mut cells = schema.own_columns().iter().zip(row);
     cells.all(|(column, value)| column.nullable || !matches!(value, Value::Null))
+        && !row.iter().any(|value| matches!(value, Value::Other(_)))
         && row_bytes(row) < BATCH_BYTES_MAX
 }

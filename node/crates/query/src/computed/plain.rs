@@ -83,7 +83,9 @@ impl ComputedColumns {
             let data_type = Some(log_type(&column.column_type)).filter(is_plain)?;
             if let Some(Computed::Generated(_)) = column.options.computed {
                 // An intake reads the texts of these columns again.
-                if has_canonical_form(column) || column.column_type == ColumnType::Uuid {
+                if has_canonical_form(column)
+                    || matches!(column.column_type, ColumnType::Uuid | ColumnType::List(_))
+                {
                     return None;
                 }
                 generated.push((index, data_type, self.expressions.get(&index)?.scalar.clone()?));

@@ -100,7 +100,7 @@ impl CopiedRow {
             return Some(CopiedRow { row: row.map(Row::with_position), applied });
         }
 
-        // Only Arrow decodes the values of the other types.
+        // Only Arrow decodes structs and nested lists.
         let key = batch_of(&Arc::new(schema.project(key_columns).ok()?), &[&key.values]).ok()?;
         let (row, applied) =
             read_copy(context, plan, partition, |copy, plan| copy.row(plan, key.columns()))?;

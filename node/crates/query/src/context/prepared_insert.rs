@@ -2,8 +2,7 @@
 //!
 //! Once such a statement has succeeded, it is cached as a template: the source of each value.
 //!
-//! Invariant: a template appends the rows that planning would. It reads only the plainest spelling
-//! of each type, and leaves any other value to the planner.
+//! Invariant: a template appends the rows that planning would.
 
 use std::sync::Arc;
 
@@ -11,20 +10,18 @@ use alluvium_core::meta::access::{RowCommand, RowsVisible};
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_formats::columns;
-use alluvium_formats::value::{Value, row_bytes};
+use alluvium_formats::value::{Value, array_of, row_bytes};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::names::folded_parts;
 use alluvium_sql::parser::parameters::Parameter;
-use alluvium_sql::settings::UTC;
-use arrow::array::{ArrayRef, RecordBatch};
-use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
-use chrono::Datelike;
-use chrono::{DateTime, NaiveDate, NaiveDateTime, Utc};
-use datafusion::common::ScalarValue;
+use arrow::array::RecordBatch;
+use arrow::datatypes::{Field, Schema, SchemaRef};
+use chrono::Utc;
 use datafusion::sql::sqlparser::ast::{self, Expr, SetExpr};
 
 use super::appends::Appends;
 use super::insert_columns::Defaulted;
+use super::point::cell::Cell;
 use super::point::rules::{RowRules, default_value};
 use super::{Context, QueryResult, staging};
 use crate::computed::plain::PlainDefault;
@@ -43,16 +40,6 @@ pub(crate) struct InsertTemplate {
     pub(crate) rules: RowRules,
     /// True if no policy restricts the caller's new rows.
     is_unrestricted: bool,
-}
-
-/// The source of a value.
-#[derive(Debug)]
-pub(crate) enum Cell {
-    Constant(ScalarValue),
-    /// The index of a parameter that has the type of its column, another integer type or
-    /// precision, or text for a UUID or a date.
-    Parameter(usize),
-    Now,
 }
 
 impl Context {
@@ -77,7 +64,7 @@ impl Context {
             };
             let cells = rows.iter().map(|row| match place {
                 Some(place) => Cell::of(row.get(place)?, &column_type, parameters, zone),
-                None => value(&column_type, None).map(Cell::Constant),
+                None => Some(Cell::Constant(Value::Null)),
             });
             let cells = cells.collect::<Option<_>>()?;
             fields.push(Field::new(name, columns::log_type(&column_type), true));
@@ -191,8 +178,7 @@ impl InsertTemplate {
         let own = self.stream.definition.schema.own_columns();
         let now = Utc::now().timestamp_micros();
         let cells = self.columns[..own.len()].iter();
-        let row =
-            cells.map(|(column_type, cells)| cells[0].bind_value(column_type, parameters, now));
+        let row = cells.map(|(column_type, cells)| cells[0].bind(column_type, parameters, now));
         let Some(mut row) = row.collect::<Option<Vec<_>>>() else { return Ok(None) };
         for (index, default) in defaults {
             let Some(value) = default_value(context, &own[*index], default, now).await? else {
@@ -216,206 +202,9 @@ impl InsertTemplate {
         let now = Utc::now().timestamp_micros();
         let columns = self.columns.iter().map(|(column_type, cells)| {
             let values = cells.iter().map(|cell| cell.bind(column_type, parameters, now));
-            ScalarValue::iter_to_array(values.collect::<Option<Vec<_>>>()?).ok()
+            let values = values.collect::<Option<Vec<_>>>()?;
+            array_of(&columns::log_type(column_type), &Vec::from_iter(&values)).ok()
         });
         RecordBatch::try_new(Arc::clone(&self.schema), columns.collect::<Option<_>>()?).ok()
     }
-}
-
-impl Cell {
-    /// Returns the value, unless it is unusual. `now` is in microseconds.
-    pub(crate) fn bind(
-        &self,
-        column_type: &ColumnType,
-        parameters: &[Parameter],
-        now: i64,
-    ) -> Option<ScalarValue> {
-        match self {
-            Cell::Constant(constant) => Some(constant.clone()),
-            Cell::Parameter(index) => {
-                let Parameter { column_type: given, text } = &parameters[*index];
-                // Text is planned as a literal without a type, but its null has one.
-                let is_null_text = *given == ColumnType::Text && text.is_none();
-                let is_valid = given == column_type
-                    || !is_null_text && value(given, text.as_deref()).is_some();
-                value(column_type, text.as_deref()).filter(|_| is_valid)
-            }
-            Cell::Now => Some(timestamp(column_type, now)),
-        }
-    }
-
-    /// Like [`Cell::bind`].
-    pub(crate) fn bind_value(
-        &self,
-        column_type: &ColumnType,
-        parameters: &[Parameter],
-        now: i64,
-    ) -> Option<Value> {
-        Some(match self.bind(column_type, parameters, now)? {
-            ScalarValue::Boolean(Some(flag)) => Value::Boolean(flag),
-            ScalarValue::Int16(Some(number)) => Value::SmallInt(number),
-            ScalarValue::Int32(Some(number)) => Value::Integer(number),
-            ScalarValue::Int64(Some(number)) => Value::BigInt(number),
-            ScalarValue::Float32(Some(number)) => Value::Real(number),
-            ScalarValue::Float64(Some(number)) => Value::Double(number),
-            ScalarValue::Decimal128(Some(units), precision, scale) => {
-                Value::Numeric(units, precision, scale)
-            }
-            ScalarValue::Utf8(Some(text)) => Value::Text(text),
-            ScalarValue::Date32(Some(days)) => Value::Date(days),
-            ScalarValue::TimestampMicrosecond(Some(micros), None) => Value::Timestamp(micros),
-            ScalarValue::TimestampMicrosecond(Some(micros), Some(_)) => Value::TimestampTz(micros),
-            other => other.is_null().then_some(Value::Null)?,
-        })
-    }
-
-    /// Returns the value that a column must equal, unless it is null or unusual.
-    pub(crate) fn bind_key(
-        &self,
-        column_type: &ColumnType,
-        parameters: &[Parameter],
-    ) -> Option<ArrayRef> {
-        if matches!(self, Cell::Now) {
-            return None;
-        }
-        self.bind(column_type, parameters, 0).filter(|value| !value.is_null())?.to_array().ok()
-    }
-
-    /// Like [`Cell::bind_key`].
-    pub(crate) fn bind_key_value(
-        &self,
-        column_type: &ColumnType,
-        parameters: &[Parameter],
-    ) -> Option<Value> {
-        if matches!(self, Cell::Now) {
-            return None;
-        }
-        self.bind_value(column_type, parameters, 0).filter(|value| *value != Value::Null)
-    }
-
-    /// Reads an expression in a session with this time zone.
-    pub(crate) fn of(
-        expr: &Expr,
-        column_type: &ColumnType,
-        parameters: &[Parameter],
-        zone: &str,
-    ) -> Option<Cell> {
-        let Expr::Value(literal) = expr else {
-            let is_now =
-                ["now()", "current_timestamp"].contains(&&*expr.to_string().to_lowercase());
-            let is_utc = *column_type == ColumnType::TimestampTz
-                || (*column_type == ColumnType::Timestamp && zone == UTC);
-            return (is_now && is_utc).then_some(Cell::Now);
-        };
-        let text = match (&literal.value, column_type) {
-            (ast::Value::Placeholder(name), _) => {
-                let index = name.strip_prefix('$')?.parse::<usize>().ok()?.checked_sub(1)?;
-                let given = &parameters.get(index)?.column_type;
-                let fits = given == column_type
-                    || (is_integer(given) && is_integer(column_type))
-                    || (is_numeric(given) && is_numeric(column_type))
-                    || (*given == ColumnType::Text
-                        && matches!(column_type, ColumnType::Uuid | ColumnType::Date));
-                return fits.then_some(Cell::Parameter(index));
-            }
-            (ast::Value::Null, _) => None,
-            (ast::Value::Boolean(flag), ColumnType::Boolean) => Some(if *flag { "t" } else { "f" }),
-            (ast::Value::SingleQuotedString(text), ColumnType::Text)
-            | (
-                ast::Value::Number(text, _),
-                ColumnType::SmallInt | ColumnType::Integer | ColumnType::BigInt,
-            ) => Some(text.as_str()),
-            _ => return None,
-        };
-        value(column_type, text).map(Cell::Constant)
-    }
-}
-
-pub(crate) fn is_integer(column_type: &ColumnType) -> bool {
-    matches!(column_type, ColumnType::SmallInt | ColumnType::Integer | ColumnType::BigInt)
-}
-
-fn is_numeric(column_type: &ColumnType) -> bool {
-    matches!(column_type, ColumnType::Numeric { .. })
-}
-
-/// Reads a value in the form in which the log stores it, unless the text is unusual.
-pub(crate) fn value(column_type: &ColumnType, text: Option<&str>) -> Option<ScalarValue> {
-    let Some(text) = text else {
-        return ScalarValue::try_from(columns::log_type(column_type)).ok();
-    };
-    Some(match column_type {
-        ColumnType::Boolean => match text {
-            "t" | "true" | "TRUE" => true.into(),
-            "f" | "false" | "FALSE" => false.into(),
-            _ => return None,
-        },
-        ColumnType::SmallInt => text.parse::<i16>().ok()?.into(),
-        ColumnType::Integer => text.parse::<i32>().ok()?.into(),
-        ColumnType::BigInt => text.parse::<i64>().ok()?.into(),
-        ColumnType::Real => {
-            text.parse().ok().filter(|it: &f32| it.is_normal() || text == "0")?.into()
-        }
-        ColumnType::Double => {
-            text.parse().ok().filter(|it: &f64| it.is_normal() || text == "0")?.into()
-        }
-        ColumnType::Numeric { .. } => decimal(text, &columns::log_type(column_type))?,
-        ColumnType::Text | ColumnType::Json | ColumnType::Jsonb => text.into(),
-        ColumnType::Uuid => {
-            has_shape(text, "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx").then_some(text)?.into()
-        }
-        ColumnType::Date => {
-            let date: NaiveDate = has_shape(text, "0000-00-00").then_some(text)?.parse().ok()?;
-            ScalarValue::Date32(Some((0 < date.year()).then_some(date)?.to_epoch_days()))
-        }
-        ColumnType::Timestamp | ColumnType::TimestampTz => {
-            timestamp(column_type, microseconds(text, *column_type == ColumnType::TimestampTz)?)
-        }
-        ColumnType::Bytes
-        | ColumnType::Time
-        | ColumnType::Interval
-        | ColumnType::List(_)
-        | ColumnType::Struct(_) => return None,
-    })
-}
-
-/// In `shape`, `0` stands for a decimal digit and `x` for a hexadecimal one in lower case.
-fn has_shape(text: &str, shape: &str) -> bool {
-    let fits = |(found, wanted): (u8, u8)| match wanted {
-        b'0' => found.is_ascii_digit(),
-        b'x' => matches!(found, b'0'..=b'9' | b'a'..=b'f'),
-        _ => found == wanted,
-    };
-    text.len() == shape.len() && text.bytes().zip(shape.bytes()).all(fits)
-}
-
-/// Reads a number that needs no rounding.
-fn decimal(text: &str, data_type: &DataType) -> Option<ScalarValue> {
-    let &DataType::Decimal128(precision, scale) = data_type else { return None };
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let places = usize::try_from(scale).ok().filter(|places| fraction.len() <= *places)?;
-    let has_digit = whole.ends_with(|it: char| it.is_ascii_digit());
-    let units: i128 = format!("{whole}{fraction:0<places$}").parse().ok()?;
-    (has_digit && units.unsigned_abs() < 10_u128.pow(precision.into()))
-        .then_some(ScalarValue::Decimal128(Some(units), precision, scale))
-}
-
-/// Reads a time that needs no rounding. It has an offset exactly if its type has a zone.
-fn microseconds(text: &str, has_zone: bool) -> Option<i64> {
-    let text = text.replacen('T', " ", 1);
-    // Chrono would keep a leap second.
-    if !has_shape(text.get(..19)?, "0000-00-00 00:00:00") || text[17..].starts_with('6') {
-        return None;
-    }
-    let time = match has_zone {
-        true => DateTime::parse_from_str(&text, "%F %T%.f%#z").ok()?.to_utc(),
-        false => NaiveDateTime::parse_from_str(&text, "%F %T%.f").ok()?.and_utc(),
-    };
-    let nanoseconds = time.timestamp_nanos_opt()?;
-    (nanoseconds % 1_000 == 0).then_some(nanoseconds / 1_000)
-}
-
-fn timestamp(column_type: &ColumnType, microseconds: i64) -> ScalarValue {
-    let zone = (*column_type == ColumnType::TimestampTz).then(|| UTC.into());
-    ScalarValue::TimestampMicrosecond(Some(microseconds), zone)
 }

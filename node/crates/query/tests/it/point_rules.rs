@@ -11,7 +11,7 @@ use crate::view_properties::Rng;
 use crate::world::World;
 
 /// The columns that a statement sets, each with values that include its extremes.
-const GIVEN: [(&str, ColumnType, &[&str]); 7] = [
+const GIVEN: [(&str, ColumnType, &[&str]); 10] = [
     ("small", ColumnType::SmallInt, &["0", "1", "-1", "7", "32767", "-32768"]),
     ("n", ColumnType::Integer, &["0", "1", "-1", "3", "13", "2147483647", "-2147483648"]),
     ("big", ColumnType::BigInt, &["0", "-1", "2", "9223372036854775807", "-9223372036854775808"]),
@@ -19,10 +19,13 @@ const GIVEN: [(&str, ColumnType, &[&str]); 7] = [
     ("ratio", ColumnType::Double, &["0", "0.5", "1", "-0.25", "1e300"]),
     ("label", ColumnType::Text, &["", "new", "NEW", "paid", "\u{130}\u{df}", "a long label", "a "]),
     ("doc", ColumnType::Jsonb, &["{\"b\": 1,  \"a\": [2]}", "1.50", "{", " null"]),
+    ("raw", ColumnType::Bytes, &["", "\\x00", "\\x61ff", "a"]),
+    ("opens", ColumnType::Time, &["00:00:00", "08:30:00.5", "23:59:59.999999"]),
+    ("span", ColumnType::Interval, &["1 day", "24:00:00", "-1 mon 31 days", "P1DT0.5S"]),
 ];
 
 /// Further parts of a definition, which need no batch.
-const PLAIN: [&str; 17] = [
+const PLAIN: [&str; 20] = [
     "CHECK (n <> 13)",
     "CHECK (n BETWEEN 0 AND 10 OR big < 0)",
     "CHECK (small <= n AND NOT n > big)",
@@ -33,6 +36,9 @@ const PLAIN: [&str; 17] = [
     "CHECK (price > 0 AND price <= n)",
     "CHECK (ratio >= 0 AND ratio < 1)",
     "CHECK (n + small > big - 1)",
+    "CHECK (opens >= '08:00' AND span IS NOT NULL)",
+    "CHECK (raw < '\\x61ff')",
+    "a INT[] DEFAULT '{1, NULL}', b INTERVAL NOT NULL DEFAULT '1 hour'",
     "g INT GENERATED ALWAYS AS (n / small) STORED",
     "g BIGINT NOT NULL GENERATED ALWAYS AS (big % n) STORED",
     "g SMALLINT GENERATED ALWAYS AS (n * small) STORED CHECK (g <> 0)",
@@ -47,7 +53,7 @@ const NOT_PLAIN: [&str; 4] = [
     "CHECK (label LIKE 'n%')",
     "g NUMERIC(6, 1) GENERATED ALWAYS AS (price / 3) STORED",
     "a TEXT DEFAULT current_user",
-    "a INT[] DEFAULT '{1}'",
+    "a STRUCT<n INT>",
 ];
 
 /// Returns a key, and a random value or null for each of [`GIVEN`].

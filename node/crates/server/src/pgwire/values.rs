@@ -9,8 +9,8 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{
     DataType, Date32Type, Decimal128Type, Decimal256Type, DecimalType, Field, Float16Type,
     Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, IntervalDayTimeType,
-    IntervalMonthDayNanoType, IntervalUnit, IntervalYearMonthType, SchemaRef, UInt8Type,
-    UInt16Type, UInt32Type, UInt64Type, i256,
+    IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, IntervalYearMonthType, SchemaRef,
+    UInt8Type, UInt16Type, UInt32Type, UInt64Type, i256,
 };
 use arrow::record_batch::RecordBatch;
 use bytes::{BufMut, BytesMut};
@@ -154,6 +154,7 @@ enum Cell<'a> {
     /// A decimal number as text.
     Numeric(String),
     List(ArrayRef),
+    PlainList(&'a [Value]),
     /// A struct, or a list of lists or structs, as the only element of an array.
     Json(ArrayRef),
     Other(String),
@@ -172,9 +173,13 @@ fn cell_of_value(value: &Value) -> Option<Cell<'_>> {
             Cell::Numeric(Decimal128Type::format_decimal(units, precision, scale))
         }
         Value::Text(text) => Cell::Text(text),
+        Value::Bytes(bytes) => Cell::Bytes(bytes),
         Value::Date(days) => Cell::Date(*days),
+        Value::Time(micros) => Cell::Time(*micros),
         Value::Timestamp(micros) => Cell::Timestamp(*micros),
         Value::TimestampTz(micros) => Cell::TimestampTz(*micros),
+        Value::Interval(interval) => cell_of_interval(*interval),
+        Value::List(items) => Cell::PlainList(items),
         Value::Other(array) => cell(array, 0),
     })
 }
@@ -258,11 +263,17 @@ fn interval(array: &dyn Array, unit: IntervalUnit, row: usize) -> Cell<'_> {
             Cell::Interval { months: 0, days: value.days, micros }
         }
         IntervalUnit::MonthDayNano => {
-            let value = array.as_primitive::<IntervalMonthDayNanoType>().value(row);
-            let micros = value.nanoseconds / 1_000;
-            Cell::Interval { months: value.months, days: value.days, micros }
+            cell_of_interval(array.as_primitive::<IntervalMonthDayNanoType>().value(row))
         }
     }
+}
+
+fn cell_of_interval(value: IntervalMonthDayNano) -> Cell<'static> {
+    Cell::Interval { months: value.months, days: value.days, micros: value.nanoseconds / 1_000 }
+}
+
+fn cells(array: &dyn Array) -> impl ExactSizeIterator<Item = Option<Cell<'_>>> {
+    (0..array.len()).map(|row| array.is_valid(row).then(|| cell(array, row)))
 }
 
 /// Formats a value of any other type with Arrow's display function.
@@ -295,7 +306,8 @@ fn text(cell: &Cell<'_>, style: &Style, out: &mut BytesMut) {
         Cell::TimestampTz(micros) => style.put_timestamptz(out, *micros),
         Cell::Interval { months, days, micros } => style.put_interval(out, *months, *days, *micros),
         Cell::Numeric(digits) => out.put_slice(digits.as_bytes()),
-        Cell::List(values) => put_list(values, style, out),
+        Cell::List(values) => put_list(cells(values), style, out),
+        Cell::PlainList(values) => put_list(values.iter().map(cell_of_value), style, out),
         Cell::Json(value) => out.put_slice(json(value, style).as_bytes()),
         Cell::Other(text) => out.put_slice(text.as_bytes()),
     }
@@ -308,18 +320,18 @@ fn put(out: &mut BytesMut, text: std::fmt::Arguments<'_>) {
 }
 
 /// Writes an array literal such as `{1,NULL,"a b"}`.
-fn put_list(values: &ArrayRef, style: &Style, out: &mut BytesMut) {
+fn put_list<'a>(cells: impl Iterator<Item = Option<Cell<'a>>>, style: &Style, out: &mut BytesMut) {
     out.put_u8(b'{');
-    for row in 0..values.len() {
-        if row != 0 {
+    for (place, cell) in cells.enumerate() {
+        if place != 0 {
             out.put_u8(b',');
         }
-        if values.is_null(row) {
+        let Some(cell) = cell else {
             out.put_slice(b"NULL");
             continue;
-        }
+        };
         let mut item = BytesMut::new();
-        text(&cell(values.as_ref(), row), style, &mut item);
+        text(&cell, style, &mut item);
         let is_plain = |byte: &u8| !b"{},\"\\ \t\n\r\x0b\x0c".contains(byte);
         if !item.is_empty() && item.iter().all(is_plain) && !item.eq_ignore_ascii_case(b"null") {
             out.put_slice(&item);
@@ -368,33 +380,50 @@ fn binary(cell: &Cell<'_>, oid: u32, style: &Style, out: &mut BytesMut) {
             out.put_i32(*months);
         }
         Cell::Numeric(digits) => numbers::put_numeric(out, digits),
-        Cell::List(values) => binary_list(values, oid, style, out),
+        Cell::List(values) => {
+            let item = item_oid(oid, values.data_type());
+            binary_list(cells(values), item, values.null_count() != 0, style, out);
+        }
+        Cell::PlainList(values) => {
+            let item = item_oid(oid, &DataType::Utf8);
+            let has_nulls = values.contains(&Value::Null);
+            binary_list(values.iter().map(cell_of_value), item, has_nulls, style, out);
+        }
         Cell::Json(value) => out.put_slice(json(value, style).as_bytes()),
         Cell::Other(text) => out.put_slice(text.as_bytes()),
     }
 }
 
-fn binary_list(values: &ArrayRef, oid: u32, style: &Style, out: &mut BytesMut) {
-    let item = PG_TYPES.iter().find(|known| known.array == oid).map(|known| known.oid);
-    let item =
-        item.unwrap_or_else(|| pg_type(&Field::new("item", values.data_type().clone(), true)).oid);
-    let count = i32::try_from(values.len()).unwrap_or(i32::MAX);
+/// Returns the type of the items of an array type, or else that of `fallback`.
+fn item_oid(array: u32, fallback: &DataType) -> u32 {
+    let known = PG_TYPES.iter().find(|known| known.array == array);
+    known.map_or_else(|| pg_type(&Field::new("item", fallback.clone(), true)).oid, |it| it.oid)
+}
+
+fn binary_list<'a>(
+    cells: impl ExactSizeIterator<Item = Option<Cell<'a>>>,
+    item: u32,
+    has_nulls: bool,
+    style: &Style,
+    out: &mut BytesMut,
+) {
+    let count = i32::try_from(cells.len()).unwrap_or(i32::MAX);
     out.put_i32(i32::from(count != 0));
-    out.put_i32(i32::from(values.null_count() != 0));
+    out.put_i32(i32::from(has_nulls));
     out.put_u32(item);
     if count == 0 {
         return;
     }
     out.put_i32(count);
     out.put_i32(1);
-    for row in 0..values.len() {
-        if values.is_null(row) {
+    for cell in cells {
+        let Some(cell) = cell else {
             out.put_i32(-1);
             continue;
-        }
+        };
         let at = out.len();
         out.put_i32(0);
-        binary(&cell(values.as_ref(), row), item, style, out);
+        binary(&cell, item, style, out);
         let length = i32::try_from(out.len() - at - 4).unwrap_or(i32::MAX);
         out[at..at + 4].copy_from_slice(&length.to_be_bytes());
     }
@@ -435,6 +464,7 @@ fn json_value(array: &dyn Array, row: usize, style: &Style) -> String {
         | Cell::Timestamp(_)
         | Cell::TimestampTz(_)
         | Cell::Interval { .. }
+        | Cell::PlainList(_)
         | Cell::Other(_) => quoted(&written(&cell, style)),
     }
 }

@@ -19,7 +19,7 @@ use alluvium_sql::parser::view::ViewStatement;
 use alluvium_sql::parser::{self, Statement};
 
 use super::Context;
-use super::prepared_insert::is_integer;
+use super::point::cell::is_integer;
 
 /// The most calls in a statement, including those in bodies.
 const CALLS_MAX: usize = 1_000;

@@ -5,9 +5,10 @@
 //!
 //! `table` recognizes the statements that name a whole primary key, and `range` the queries of a
 //! short range of stored rows, which `range_read` reads. A lookup in a fold keeps its cached plan,
-//! which `group_read` runs for a whole key. `rules` completes and checks the row of a write.
-//! [`crate::statements::point`] runs them all.
+//! which `group_read` runs for a whole key. `cell` reads constants and parameters, and `rules`
+//! completes and checks the row of a write. [`crate::statements::point`] runs them all.
 
+pub(crate) mod cell;
 mod group_read;
 pub(crate) mod range;
 mod range_read;

@@ -15,9 +15,9 @@ use alluvium_views::dataflow::SortKey;
 use arrow::datatypes::{DataType, Field, SchemaRef};
 use datafusion::sql::sqlparser::ast::Expr;
 
+use super::cell::{Cell, is_integer};
 use super::syntax::{ColumnNames, Limit, PlainQuery};
 use crate::context::Context;
-use crate::context::prepared_insert::{Cell, is_integer};
 use crate::context::stored::{ReadStored, StoredRows};
 use crate::output::plain_schema;
 use crate::views::compile::ranking::FirstRows;
@@ -230,7 +230,9 @@ fn comparable_type(field: &Field) -> Option<ColumnType> {
                 | ColumnType::Numeric { .. }
                 | ColumnType::Text
                 | ColumnType::Uuid
+                | ColumnType::Bytes
                 | ColumnType::Date
+                | ColumnType::Time
                 | ColumnType::Timestamp
                 | ColumnType::TimestampTz
         );

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use alluvium_dataflow::reading::Reading;
 use alluvium_dataflow::request::Frontiers;
 use alluvium_dataflow::snapshot::Snapshot;
-use alluvium_formats::value::{Value, row_format};
+use alluvium_formats::columns::log_type;
+use alluvium_formats::value::{Value, array_of, row_format};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
@@ -122,14 +123,15 @@ impl RangeTemplate {
         let output = table.plan.order(self.order);
         let columns = || self.key.iter().zip(output.encoded_columns());
         let plain = columns().map(|((column_type, cell), (_, data_type, options))| {
-            let value = cell.bind_key_value(column_type, parameters)?;
+            let value = cell.bind_key(column_type, parameters)?;
             (value.has_type(data_type) && !options.descending).then_some(value)
         });
         if let Some(key) = plain.collect::<Option<Vec<_>>>() {
             return Some(output.starting_with(&row_format::encode_key(&key)?));
         }
         let arrays = columns().map(|((column_type, cell), (_, data_type, _))| {
-            cast(&cell.bind_key(column_type, parameters)?, data_type).ok()
+            let value = cell.bind_key(column_type, parameters)?;
+            cast(&array_of(&log_type(column_type), &[&value]).ok()?, data_type).ok()
         });
         output.ranges_of(&arrays.collect::<Option<Vec<_>>>()?).ok()?.pop()
     }

@@ -1,13 +1,13 @@
 //! Reads the few clauses and expressions that a point plan can have.
 
 use alluvium_core::schema::ColumnType;
+use alluvium_formats::value::Value;
 use alluvium_sql::names::{folded, folded_parts, table_named};
 use alluvium_sql::parser;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::settings::UTC;
 use alluvium_views::dataflow::SortKey;
 use arrow::compute::SortOptions;
-use datafusion::common::ScalarValue;
 use datafusion::sql::parser::Statement as Parsed;
 use datafusion::sql::sqlparser::ast::{
     self, BinaryOperator, Expr, LimitClause, OrderByExpr, OrderByKind, SelectItem,
@@ -16,7 +16,7 @@ use datafusion::sql::sqlparser::ast::{
 use datafusion::sql::sqlparser::keywords::Keyword;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-use crate::context::prepared_insert::Cell;
+use super::cell::Cell;
 
 /// Words that stand for a value unless they are quoted, even if a column has their name.
 const VALUE_WORDS: [&str; 7] = [
@@ -121,9 +121,7 @@ impl Limit {
     /// Returns the most rows of the result. Returns `None` unless that is a positive number.
     pub fn bind(&self, parameters: &[Parameter]) -> Option<usize> {
         let Some(cell) = &self.0 else { return Some(usize::MAX) };
-        let ScalarValue::Int64(Some(count @ 1..)) =
-            cell.bind(&ColumnType::BigInt, parameters, 0)?
-        else {
+        let Value::BigInt(count @ 1..) = cell.bind(&ColumnType::BigInt, parameters, 0)? else {
             return None;
         };
         usize::try_from(count).ok()

@@ -8,7 +8,7 @@ use alluvium_core::meta::split_table_name;
 use alluvium_core::schema::Column;
 use alluvium_core::schema::constraint::Constraint;
 use alluvium_core::stream::{Frontier, Stream};
-use alluvium_formats::value::{Value, is_plain};
+use alluvium_formats::value::{Value, is_ordered};
 use alluvium_sql::names::{folded, folded_parts};
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
@@ -19,12 +19,13 @@ use datafusion::sql::sqlparser::ast::{
     OnConflictAction, OnInsert, SelectItem,
 };
 
+use super::cell::{Cell, is_integer};
 use super::rules::RowRules;
 use super::syntax::{ColumnNames, Limit, PlainQuery, only_relation};
 use super::write_queue::WriteQueue;
 use crate::context::insert_columns::is_generated;
 use crate::context::keyed_values::Key;
-use crate::context::prepared_insert::{Cell, InsertTemplate, is_integer};
+use crate::context::prepared_insert::InsertTemplate;
 use crate::context::{Context, QueryResult};
 use crate::events::log_schema;
 
@@ -114,8 +115,7 @@ impl KeyTemplate {
     pub fn bind(&self, table: &Stream, parameters: &[Parameter]) -> Option<Key> {
         let columns = table.definition.schema.columns();
         let cells = self.cells.iter().zip(&table.definition.partition_by);
-        let values =
-            cells.map(|(cell, key)| cell.bind_key_value(&columns[*key].column_type, parameters));
+        let values = cells.map(|(cell, key)| cell.bind_key(&columns[*key].column_type, parameters));
         Key::new(values.collect::<Option<_>>()?)
     }
 }
@@ -128,7 +128,7 @@ impl RowTemplate {
         let values = self
             .cells
             .iter()
-            .map(|(column, cell)| cell.bind_value(&columns[*column].column_type, parameters, now));
+            .map(|(column, cell)| cell.bind(&columns[*column].column_type, parameters, now));
         values.collect()
     }
 
@@ -230,6 +230,12 @@ impl TableTemplate {
             }
             _ => None,
         }
+    }
+
+    /// Returns true if executions can commit in groups. Those that change the unique values of
+    /// existing rows cannot, because two of them could then exchange their values.
+    pub fn forms_groups(&self) -> bool {
+        !self.claims_unique_values || self.action.new_row().is_none()
     }
 
     /// Returns the rows of the result, given the own columns of at most one row.
@@ -426,7 +432,7 @@ impl<'a> Scope<'a> {
         let returned = items.is_some().then_some(columns);
         let events = log_schema(&self.table);
         let key = Arc::new(events.project(&self.table.definition.partition_by).ok()?);
-        if !key.fields().iter().all(|field| is_plain(field.data_type())) {
+        if !key.fields().iter().all(|field| is_ordered(field.data_type())) {
             return None;
         }
         let claims_unique_values =

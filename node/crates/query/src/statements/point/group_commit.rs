@@ -3,7 +3,7 @@
 //! The writes of a batch that fall into one partition form a *group*, which takes one request for
 //! locks and one entry of the log. Each sees the rows of those before it, and has its own event.
 //! A write that has no company is a group of one. Rows are [values](Value) until that entry is
-//! built.
+//! built. Inserts with unique values lock those in all partitions, so they form one group for all.
 //!
 //! Invariant: a statement gets no error from its group, except that the commit is in doubt. After
 //! any other failure nothing is written, and it runs in a transaction of its own.
@@ -13,9 +13,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use alluvium_core::ids::PartitionNumber;
+use alluvium_core::schema::table::NO_ROW;
 use alluvium_core::stream::Frontier;
 use alluvium_formats::value::{Value, batch_of, row_bytes, row_format};
 use alluvium_sql::error::{ErrorKind, SqlError};
+use arrow::array::Int64Array;
 use futures::FutureExt;
 use futures::future::join_all;
 use tokio::sync::oneshot;
@@ -27,8 +29,10 @@ use crate::context::keyed_values::{self, Key, Row};
 use crate::context::point::table::TableTemplate;
 use crate::context::point::write_queue::{QueuedWrite, RowWrite};
 use crate::context::{Context, QueryResult, keyed_rows};
+use crate::events::{Marks, marked};
 use crate::host::Freshness;
 use crate::host::transactions::{Commit, LockOptions, PendingWrite};
+use crate::statements::constraints::unique;
 use crate::statements::table::statements::Verb;
 use crate::statements::transaction::locks;
 use crate::transaction::WriteState;
@@ -82,9 +86,11 @@ async fn write_batch(template: Arc<TableTemplate>) {
     let _turn = tokio::time::timeout(LINGER_MAX, template.queue.turn.lock()).await;
 
     let mut groups = Vec::new();
-    let mut unfilled: BTreeMap<PartitionNumber, Vec<QueuedWrite>> = BTreeMap::new();
+    let mut unfilled: BTreeMap<Option<PartitionNumber>, Vec<QueuedWrite>> = BTreeMap::new();
     for queued in template.queue.take().into_iter().filter(|queued| !queued.reply.is_closed()) {
-        let group = unfilled.entry(queued.write.key.partition(&template.table)).or_default();
+        let partition = queued.write.key.partition(&template.table);
+        let group =
+            unfilled.entry((!template.claims_unique_values).then_some(partition)).or_default();
         if group.len() == keyed_rows::KEYS_MAX {
             groups.push(std::mem::take(group));
         }
@@ -149,7 +155,15 @@ async fn commit(
         return Ok((changes, read_at));
     }
     let events = Vec::from_iter(events.iter().map(Vec::as_slice));
-    let events = vec![batch_of(&template.events, &events)?];
+    let events = batch_of(&template.events, &events)?;
+
+    // Lock and look up the unique values of new rows.
+    if template.claims_unique_values {
+        let no_rows = Int64Array::from_value(NO_ROW, events.num_rows());
+        let marks = Marks { replaces: Some(Arc::new(no_rows)), ..Marks::default() };
+        let inserts = marked(table, events.columns(), marks)?;
+        Box::pin(unique::enforce(context, open.as_ref(), table, &inserts, options)).await?;
+    }
 
     // The client of a stopped statement may have heard that nothing was written, and the other
     // statements may have read its row.
@@ -158,7 +172,8 @@ async fn commit(
     if !group.iter().all(is_claimed) {
         return Err(SqlError::cancelled());
     }
-    match open.commit(vec![PendingWrite { stream: Arc::clone(table), events }], &[]).await? {
+    let write = PendingWrite { stream: Arc::clone(table), events: vec![events] };
+    match open.commit(vec![write], &[]).await? {
         Commit::Done(mut frontiers) => Ok((changes, frontiers.pop().unwrap_or_default())),
         Commit::Retry => Err(SqlError::conflict("the group has lost its locks")),
     }

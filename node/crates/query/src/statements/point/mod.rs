@@ -136,8 +136,7 @@ async fn write(
         return Box::pin(staged::run(context, template, Write::Rows(insert, parameters))).await;
     }
 
-    // A unique value is locked in all partitions, and a group has only one.
-    let joins_group = context.transaction.is_none() && !template.claims_unique_values;
+    let joins_group = context.transaction.is_none() && template.forms_groups();
     let _running = joins_group.then(|| template.queue.enter());
     let Some(write) = row_write::bind(context, template, parameters).await? else {
         return Ok(None);

@@ -8,18 +8,20 @@
 use std::sync::Arc;
 
 use alluvium_core::schema::{Column, ColumnType, Computed};
+use alluvium_formats::columns::log_type;
+use alluvium_formats::value::array_of;
 use alluvium_sql::names::{TARGET, folded_parts};
 use alluvium_sql::parser::Statement;
 use alluvium_sql::parser::column_type::column_type;
 use alluvium_sql::parser::literal_rows::{self, Cell, CellValue, LiteralRows};
 use alluvium_sql::parser::parameters::{Parameter, Placeholders};
 use arrow::array::{ArrayRef, BooleanArray, RecordBatch, StringArray, UInt64Array};
-use datafusion::common::ScalarValue;
 use datafusion::sql::sqlparser::ast::{Insert, ObjectName};
 use datafusion::sql::sqlparser::tokenizer::Token;
 
 use crate::context::insert_columns::{flag_name, implied_columns, quoted};
-use crate::context::prepared_insert::{is_integer, plain_values, value};
+use crate::context::point::cell::{is_integer, value};
+use crate::context::prepared_insert::plain_values;
 use crate::context::{Context, in_memory};
 use crate::statements::table::statements::parser;
 
@@ -217,7 +219,7 @@ impl InsertedColumn<'_> {
         ) {
             let typed: Option<Vec<_>> = texts.iter().map(|text| value(own, *text)).collect();
             if let Some(typed) = typed {
-                return ScalarValue::iter_to_array(typed).ok();
+                return array_of(&log_type(own), &Vec::from_iter(&typed)).ok();
             }
             texts.iter().flatten().all(|text| casts_like_literal(own, text)).then_some(())?;
         }
