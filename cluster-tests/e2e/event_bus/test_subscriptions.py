@@ -51,6 +51,18 @@ class Subscriptions(Case):
         words = [os.environ["ALLUVIUM_BIN"], "sql", "--format=ndjson", "-c", statement]
         return self.spawn(words, env={"ALLUVIUM_ADDR": node.client}, stderr=subprocess.PIPE)
 
+    def test_a_name_follows_the_search_path(self):
+        node = self.enterContext(Node())
+        node.sql("CREATE SCHEMA shop")
+        for number, name in enumerate(["public.s", "shop.s", "shop.own", "public.other"]):
+            node.sql(f"CREATE STREAM {name} (n BIGINT); {series(name, number, number)}")
+        node.sql("CREATE MATERIALIZED VIEW shop.v AS SELECT sum(n) + 10 AS n FROM shop.s")
+        path = "-c search_path=shop"
+        for name, number in [("s", 1), ("public.s", 0), ("own", 2), ("other", 3)]:
+            found = self.first(node, f"SUBSCRIBE TO {name} FROM START", options=path)
+            self.assertEqual(found, [number], name)
+        self.assertIn(11, next(self.rows(node, "SUBSCRIBE TO v FROM SNAPSHOT", options=path)))
+
     def test_every_starting_point_leads_into_live_events(self):
         node = self.enterContext(Node())
         node.sql(f"CREATE STREAM s (n BIGINT); {series('s', 0, 4)}")

@@ -24,7 +24,7 @@ pub async fn run(
     format: Format,
     out: &mut dyn Write,
 ) -> Result<!, CliError> {
-    let Subscribe { view, condition, from, consumer } = subscribe.clone();
+    let Subscribe { view, condition, from, consumer, .. } = subscribe.clone();
     let from = match from {
         Start::Now => Position::Now,
         Start::Snapshot => Position::Start,

@@ -25,6 +25,8 @@ pub enum Start {
 pub struct Subscribe {
     /// The name of the view, table or stream.
     pub view: String,
+    /// True if the name was written with its schema.
+    pub has_schema: bool,
     /// A predicate over the view's columns, or empty.
     pub condition: String,
     /// The starting point.
@@ -50,7 +52,7 @@ impl Subscribe {
 
     fn parse_rest(text: &str) -> Result<Subscribe, String> {
         let rest = word(text, "TO").ok_or_else(|| format!("expected {SYNTAX}"))?;
-        let (view, rest) = name(rest)?;
+        let (view, has_schema, rest) = name(rest)?;
         let (rest, consumer) = consumer(rest).map_or((rest, None), |(rest, it)| (rest, Some(it)));
         let (rest, from) = begin(rest).unwrap_or((rest, Start::Now));
         let condition = match (rest.trim(), word(rest, "WHERE")) {
@@ -58,7 +60,7 @@ impl Subscribe {
             (_, Some(condition)) if !condition.trim().is_empty() => condition.trim(),
             (other, _) => return Err(format!("syntax error at \"{other}\"; expected {SYNTAX}")),
         };
-        Ok(Subscribe { view, condition: condition.into(), from, consumer })
+        Ok(Subscribe { view, has_schema, condition: condition.into(), from, consumer })
     }
 }
 
@@ -79,12 +81,13 @@ fn word<'a>(text: &'a str, expected: &str) -> Option<&'a str> {
     (first.eq_ignore_ascii_case(expected) && is_complete).then_some(rest)
 }
 
-/// Splits off the leading name of a view, which may have a schema, and returns its catalog name.
-fn name(text: &str) -> Result<(String, &str), String> {
+/// Splits off the leading name of a view, and returns its catalog name. The flag is true if the
+/// name has a schema.
+fn name(text: &str) -> Result<(String, bool, &str), String> {
     let (first, rest) = identifier(text)?;
-    let Some(rest) = rest.strip_prefix('.') else { return Ok((first, rest)) };
+    let Some(rest) = rest.strip_prefix('.') else { return Ok((first, false, rest)) };
     let (view, rest) = identifier(rest)?;
-    Ok((table_name(&first, &view), rest))
+    Ok((table_name(&first, &view), true, rest))
 }
 
 /// Splits off a leading identifier, which may be quoted.

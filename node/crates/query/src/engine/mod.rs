@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use alluvium_core::meta::access::Privilege;
 use alluvium_core::meta::access::caller::Caller;
+use alluvium_core::meta::table_name;
 use alluvium_core::stream::Stream;
 use alluvium_formats::rows::Compute;
 use alluvium_sql::copy::CopyIn;
@@ -160,6 +161,13 @@ impl Engine {
     /// Parses and authorizes a `COPY … FROM STDIN` statement.
     pub fn copy_in(&self, sql: &str) -> Result<CopyIn, SqlError> {
         self.inner.copy_in(sql)
+    }
+
+    /// Returns the catalog name of the first relation of this name along the search path.
+    #[must_use]
+    pub fn find_relation(&self, name: &str) -> Option<String> {
+        let path = self.inner.context().search_path();
+        path.schema_of(name).map(|schema| table_name(schema, name))
     }
 
     /// Returns the compiled defaults and generated columns of a stream.

@@ -123,9 +123,7 @@ impl Session {
         let mut started = pin!(
             async move {
                 match subscription {
-                    Some(statement) => {
-                        Box::pin(subscribe::start(node, request.requester, statement)).await
-                    }
+                    Some(statement) => Box::pin(subscribe::start(node, request, statement)).await,
                     None => node.statements.run(request).await,
                 }
             }

@@ -10,7 +10,7 @@ use alluvium_query::{CommandTag, ErrorKind, SqlError};
 use alluvium_service::change_log::subscribe_to_view;
 use alluvium_service::client::ClientContext;
 use alluvium_service::node::Node;
-use alluvium_service::statement::{RunningStatement, StatementError};
+use alluvium_service::statement::{RunningStatement, StatementError, StatementRequest};
 use alluvium_service::subscription::{self, Message, Position, StreamRequest, Subscription};
 use alluvium_service::view::{self, Begin, Subscribe, SubscriptionMessage, ViewAccessError};
 use arrow::array::{RecordBatch, StringArray};
@@ -24,11 +24,13 @@ type Messages = mpsc::Receiver<Result<SubscriptionMessage, ViewAccessError>>;
 /// Starts a subscription, and returns once its columns are known.
 pub(super) async fn start(
     node: &Arc<Node>,
-    requester: ClientContext,
+    request: StatementRequest,
     statement: Result<subscribe::Subscribe, String>,
 ) -> Result<RunningStatement, StatementError> {
-    let subscribe::Subscribe { view, condition, from, consumer } =
+    let subscribe::Subscribe { view, has_schema, condition, from, consumer } =
         statement.map_err(SqlError::syntax)?;
+    let view = if has_schema { view } else { find_relation(node, &request, view).await? };
+    let requester = request.requester;
     let from = match from {
         Start::Now => Position::Begin(Begin::Now),
         Start::Snapshot => Position::Begin(Begin::Snapshot),
@@ -47,6 +49,20 @@ pub(super) async fn start(
         }
         (None, ..) => Err(subscription::not_a_stream(&view).into()),
     }
+}
+
+/// Looks a name up along the session's search path. If the path lacks it, it names `public`.
+async fn find_relation(
+    node: &Node,
+    request: &StatementRequest,
+    name: String,
+) -> Result<String, SqlError> {
+    let engine = node.statements.engine_for(request);
+    if let Some(found) = engine.find_relation(&name) {
+        return Ok(found);
+    }
+    engine.host().catch_up().await?;
+    Ok(engine.find_relation(&name).unwrap_or(name))
 }
 
 /// Converts the messages of a stream to rows. What was missed before the start is a notice. The
