@@ -6,14 +6,14 @@
 use std::sync::Arc;
 
 use alluvium_functions::scalar::types::Type;
-use arrow::datatypes::DataType::{self, Timestamp};
+use arrow::datatypes::DataType::{self, Time64, Timestamp};
 use arrow::datatypes::TimeUnit::{Microsecond, Nanosecond};
 use datafusion::common::tree_node::Transformed;
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::expr::{InList, InSubquery, SetComparison};
 use datafusion::logical_expr::{
     Between, BinaryExpr, Case, Cast, Expr, ExprSchemable, Join, LogicalPlan, Operator, Projection,
-    TryCast, Union, cast,
+    TryCast, Union, Values, cast,
 };
 
 /// Functions whose arguments all have one type. [`super::coalesce`] sees to three more.
@@ -77,6 +77,7 @@ pub(super) fn in_node(mut node: LogicalPlan) -> Result<Transformed<LogicalPlan>>
                 changed = true;
             }
         }
+        LogicalPlan::Values(values) => changed = retype_times(values)?,
         LogicalPlan::Join(Join { left, right, on, .. }) => {
             for (left_key, right_key) in on {
                 let sides = [(left_key, left.schema()), (right_key, right.schema())];
@@ -91,6 +92,29 @@ pub(super) fn in_node(mut node: LogicalPlan) -> Result<Transformed<LogicalPlan>>
         _ => {}
     }
     Ok(Transformed::new_transformed(node, changed))
+}
+
+/// Gives microseconds to the `TIME` columns of `VALUES`, which the planner types in nanoseconds.
+/// Returns true if there are any.
+fn retype_times(values: &mut Values) -> Result<bool> {
+    let mut columns = Vec::new();
+    let mut has_times = false;
+    for (index, (qualifier, field)) in values.schema.iter().enumerate() {
+        let mut field = field.as_ref().clone();
+        if *field.data_type() == Time64(Nanosecond) {
+            has_times = true;
+            field.set_data_type(Time64(Microsecond));
+            for cell in values.values.iter_mut().map(|row| &mut row[index]) {
+                *cell = cast(std::mem::take(cell), Time64(Microsecond));
+            }
+        }
+        columns.push((qualifier.cloned(), Arc::new(field)));
+    }
+    if has_times {
+        let metadata = values.schema.metadata().clone();
+        values.schema = Arc::new(DFSchema::new_with_metadata(columns, metadata)?);
+    }
+    Ok(has_times)
 }
 
 /// Casts the columns of a plan for which a type is given.
