@@ -92,12 +92,12 @@ fn convert_known(
     let log = log_schema(&schema);
     let arrays = mapping.columns.iter().zip(log.fields()).map(|((column, source), field)| {
         let array = match source {
-            Some(index) => Arc::clone(batch.column(*index)),
+            Some(at) => binary::loosen(batch.schema_ref().field(*at), batch.column(*at), field)?,
             None => new_null_array(field.data_type(), batch.num_rows()),
         };
-        (&column.name, array)
+        Ok((&column.name, array))
     });
-    let loosened = binary::loosen(&log, nullable_batch(arrays)?)?;
+    let loosened = nullable_batch(arrays.collect::<Result<Vec<_>, String>>()?.into_iter())?;
     let sifted =
         Intake::new(&schema).keep_going().batch(loosened).map_err(|error| error.to_string())?;
     Ok((sifted.batch, sifted.bad))

@@ -8,9 +8,7 @@ use arrow::array::{
     RecordBatchOptions, StringArray, make_array,
 };
 use arrow::compute::{CastOptions, can_cast_types, cast, cast_with_options};
-use arrow::datatypes::{
-    DataType, Field, FieldRef, Float64Type, IntervalMonthDayNano, Schema, SchemaRef,
-};
+use arrow::datatypes::{DataType, Field, FieldRef, Float64Type, IntervalMonthDayNano, Schema};
 use arrow::error::ArrowError;
 
 use crate::columns::{TYPE_JSON, TYPE_KEY, TYPE_UUID, column_type_of_field};
@@ -122,17 +120,13 @@ fn batch_of(columns: Vec<(FieldRef, ArrayRef)>, rows: usize) -> Result<RecordBat
 
 /// Applies casts that an append would reject, such as number to text, and fails if a value does not
 /// fit. The types in a file are often an accident of the tool that wrote it.
-pub(in crate::files) fn loosen(log: &SchemaRef, batch: RecordBatch) -> Result<RecordBatch, String> {
-    let columns = batch.schema_ref().fields().iter().zip(batch.columns()).map(|(field, array)| {
-        let array = match log.field_with_name(field.name()) {
-            Ok(wanted) => loosen_column(field, array, wanted)
-                .map_err(|error| format!("column \"{}\": {error}", field.name()))?,
-            Err(_) => Arc::clone(array),
-        };
-        Ok((Arc::new(Field::clone(field).with_data_type(array.data_type().clone())), array))
-    });
-    let columns = columns.collect::<Result<_, String>>()?;
-    batch_of(columns, batch.num_rows()).map_err(|error| error.to_string())
+pub(in crate::files) fn loosen(
+    field: &Field,
+    array: &ArrayRef,
+    wanted: &Field,
+) -> Result<ArrayRef, String> {
+    loosen_column(field, array, wanted)
+        .map_err(|error| format!("column \"{}\": {error}", wanted.name()))
 }
 
 fn loosen_column(field: &Field, array: &ArrayRef, wanted: &Field) -> Result<ArrayRef, ArrowError> {

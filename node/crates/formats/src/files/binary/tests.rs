@@ -3,10 +3,10 @@
 use std::io::Write as _;
 use std::sync::Arc;
 
-use alluvium_core::schema::{Column, StreamSchema};
+use alluvium_core::schema::{Column, ColumnType, StreamSchema};
 use arrow::array::{
-    ArrayRef, DictionaryArray, Int32Builder, Int64Array, MapBuilder, NullArray, RecordBatch,
-    StringBuilder,
+    ArrayRef, AsArray as _, DictionaryArray, Int32Builder, Int64Array, MapBuilder, NullArray,
+    RecordBatch, StringBuilder,
 };
 use arrow::datatypes::Int32Type;
 use arrow::ipc::CompressionType;
@@ -17,7 +17,7 @@ use parquet::data_type::{ByteArrayType, DataType, FixedLenByteArrayType, Int96, 
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 
-use crate::files::{ChunkRows, FileError, Raw, ReadOptions, Reader, Source};
+use crate::files::{ChunkRows, ExtraColumns, FileError, Raw, ReadOptions, Reader, Source};
 
 const UNPACKED_BYTES_MAX: u64 = 1 << 20;
 
@@ -125,6 +125,17 @@ fn parquet_types_keep_their_values() {
              {at: 0001-01-01T00:00:00, id: 00000000-0000-0000-0000-000000000000}",
         ]
     );
+}
+
+#[test]
+fn a_uuid_gives_its_bytes_to_a_column_of_bytes() {
+    let (name, bytes) = ("f.parquet".into(), parquet_of_other_writers().into());
+    let source = Source::Bytes { name, bytes, unpacked_bytes_max: UNPACKED_BYTES_MAX };
+    let options = ReadOptions { extra_columns: Some(ExtraColumns::Ignore), ..Default::default() };
+    let schema = StreamSchema::new(vec![Column::new("id", ColumnType::Bytes, true)]).unwrap();
+    let mut chunks = Reader::open(source, &options).unwrap().chunks(&schema, 1).unwrap();
+    let ChunkRows::Batch(batch) = chunks.next().unwrap().unwrap().rows else { panic!("no batch") };
+    assert_eq!(batch["id"].as_binary::<i32>().value(0), [0xab; 16]);
 }
 
 #[test]
