@@ -371,6 +371,8 @@ async fn one_stream_is_restored_into_a_running_cluster_exactly_once() {
     let same_name = ["backup", "restore", folder, "--stream", "sales", "--addr", addr];
     let text = refused(&same_name).await;
     assert!(text.contains("already exists") && text.contains("--as"), "{text}");
+    let left = "SELECT count(*) FROM system.producers WHERE producer LIKE 'restore:%'";
+    assert_eq!(client.query(left).await.unwrap().single().unwrap(), 0);
 
     // A missing file of the second partition interrupts the restore.
     let files = std::fs::read_dir(scratch.path().join("files/sales")).unwrap();

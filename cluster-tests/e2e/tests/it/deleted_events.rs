@@ -227,7 +227,8 @@ async fn a_stream_is_restored_without_its_deleted_events() -> Result<()> {
     let (folder, address) = (tempfile::tempdir()?, Some(node.addresses()?.client.as_str()));
     let backup = folder.path().to_string_lossy();
     command(&["backup", "create", &backup], address).await?;
-    command(&["backup", "restore", &backup, "--stream", "s", "--as", "t"], address).await?;
+    let url = format!("file://{backup}");
+    command(&["backup", "restore", &url, "--stream", "s", "--as", "t"], address).await?;
     let totals = client.query("SELECT count(*), sum(n)::bigint FROM t").await?;
     assert_eq!(totals.integer_rows::<2>()?, [[7, 43]]);
     Ok(())

@@ -77,6 +77,7 @@ pub trait FileWriter: Send {
 /// Resolves a directory path, or a URL such as `s3://BUCKET/PREFIX`.
 pub async fn find(named: &Path) -> Result<Box<dyn Location>, CliError> {
     match named.to_str().and_then(|named| named.split_once("://")) {
+        Some(("file", path)) => Ok(Box::new(Disk::new(Path::new(path)))),
         Some((scheme, rest)) => Ok(Box::new(Cloud::find(scheme, rest).await?)),
         None => Ok(Box::new(Disk::new(named))),
     }

@@ -141,7 +141,12 @@ async fn open(
     let (partitions, retention) =
         (definition.partitions, ddl::retention_text(definition.retention));
     let alike = format!("{listed} AND partitions = {partitions} AND retention = '{retention}'");
-    if execute(client, &alike).await?.row_count != 0 {
+    // Opening a producer creates it, which a refused restore must not do.
+    let known = format!("SELECT 1 FROM system.producers WHERE producer = '{producer}'");
+    if execute(client, &alike).await?.row_count != 0
+        && (execute(client, &known).await?.row_count != 0
+            || is_untouched(client, definition).await?)
+    {
         let session = client.open_producer(producer, name).await?;
         let has_begun = session.next_sequence != 0 || session.next_position.is_some();
         if has_begun || is_untouched(client, definition).await? {
