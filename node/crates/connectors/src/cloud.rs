@@ -26,6 +26,12 @@ pub async fn find(
     rest: &str,
 ) -> Result<(Arc<dyn ObjectStore>, Path), ConnectorError> {
     let (root, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+    if root.contains([':', '@']) && rest.contains('@') {
+        return Err(ConnectorError::Invalid(
+            "the URL of an object store cannot contain credentials: put them into the environment"
+                .into(),
+        ));
+    }
     let wrong = |reason: &str| ConnectorError::Invalid(format!("{scheme}://{rest}: {reason}"));
     if root.is_empty() {
         return Err(wrong("the name of the bucket or container is missing"));
@@ -148,6 +154,15 @@ mod tests {
     const FILE: &str = "# mine\n[default]\naws_access_key_id = AKIA1\naws_secret_access_key=a/b=\n\n\
         [ backups ]\naws_access_key_id=AKIA2\naws_secret_access_key = c\naws_session_token = d=\n\
         [half]\naws_access_key_id = AKIA3\n";
+
+    #[tokio::test]
+    async fn a_password_in_a_url_is_refused_and_not_repeated() {
+        // No store has this scheme, so the test connects to none even if it fails.
+        for rest in ["ann:secret@bucket/prefix", "ann:sec/ret@bucket"] {
+            let message = find("none", rest).await.unwrap_err().to_string();
+            assert!(message.contains("credentials") && !message.contains("sec"), "{message}");
+        }
+    }
 
     #[test]
     fn keys_are_those_of_the_profile() {
