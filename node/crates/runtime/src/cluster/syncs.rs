@@ -75,8 +75,7 @@ impl Syncs {
     pub fn refused(&self, by: NodeId, reason: &str) {
         let reason = format!(
             "the data directory has lost what it had synced, or is a copy of an earlier time: {by} \
-             says that {reason}. Remove the node with `alluvium node decommission`, and start with \
-             an empty directory"
+             says that {reason}. Start the node with an empty directory and --rejoin"
         );
         self.outdated.send_if_modified(|outdated| outdated.replace(reason).is_none());
     }

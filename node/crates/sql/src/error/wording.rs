@@ -228,6 +228,11 @@ const VALUES: &[Rule] = &[
         "invalid input syntax for type timestamp: \"{value}\"",
     ),
     (
+        r"Unable to cast to Date32 for converting from i64 to i32 failed",
+        Invalid(SqlState::InvalidDatetimeFormat),
+        "invalid input for to_date: write a valid date such as '2024-03-09', or give a pattern",
+    ),
+    (
         r"Cannot automatically convert (?<from>.*) to (?<to>.*)",
         Invalid(SqlState::DatatypeMismatch),
         "an expression must be of type {to}, not {from}",

@@ -85,7 +85,8 @@ async fn attempt(
     else {
         return Err(SqlError::unsupported(
             "MERGE and writes inside WITH need transactions, which begin once every node is \
-             upgraded: use INSERT … ON CONFLICT, or separate statements",
+             upgraded and none sets hold_cluster_version: use INSERT … ON CONFLICT, or separate \
+             statements",
         ));
     };
     let start = Arc::new(transaction.savepoint());
