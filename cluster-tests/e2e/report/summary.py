@@ -48,9 +48,9 @@ def _write_targets(tables: Tables) -> Iterator[Target]:
     replicated = tables["bulk"].figures("three replicas", 3)
     yield Target(f"{load}, time of three replicas over one's", replicated, most=1.5)
     for measure, pattern, least in [
-        ("`INSERT`, 32 clients", r"`INSERT` \| 32 ", 1.5),
+        ("`INSERT`, 32 clients", r"(`INSERT`|check) \| 32 ", 1.5),
         ("reads and updates, 32 clients", r"(view|key) \| 32 ", 1.0),
-        ("statements, one client", r"(`INSERT`|view|key) \| 1 ", 0.8),
+        ("statements, one client", r"(`INSERT`|check|view|key) \| 1 ", 0.8),
     ]:
         name = f"[prepared](#prepared-statements) {measure}, rate over PostgreSQL's"
         yield Target(name, tables["prepared"].figures(pattern, 4), least=least)
