@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use self::report::{ALLOWED_SKIPS, Counts, Report};
-use self::steps::{Level, Runner, Step};
+use self::steps::{CLIPPY, Level, Runner, Step};
 use self::times::Times;
 use self::usage::Usage;
 use crate::{metadata, repository, setup};
@@ -55,11 +55,15 @@ impl Plan {
     fn run(&self, root: &Path) -> Result<()> {
         let allowed_skips = report::allowed_prefixes(&repository::read(root, ALLOWED_SKIPS)?)?;
         let started = Instant::now();
+        let runner = Runner::new(root, self.level);
+        if let Some(clippy) = self.steps.iter().skip(1).find(|step| step.name == CLIPPY) {
+            clippy.prerequisites(self.level).iter().try_for_each(|group| group.install(root))?;
+            runner.start_clippy()?;
+        }
         self.install(root)?;
         let usage = Usage { wall: started.elapsed(), cpu: usage::total_cpu() };
         let mut rows = vec![Row { step: "setup".to_owned(), usage, report: Report::default() }];
 
-        let runner = Runner::new(root, self.level);
         let mut result = Ok(());
         for step in &self.steps {
             println!("\n==== {} [{} elapsed]", step.name, clock(started.elapsed()));

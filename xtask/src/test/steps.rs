@@ -1,11 +1,11 @@
 //! The steps of `cargo xtask test`.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
 use super::e2e;
 use super::pool::{CORE, Job, Pool};
@@ -14,6 +14,9 @@ use crate::cargo::{self, TestBinary};
 use crate::metadata::Package;
 use crate::setup::{self, Prerequisite};
 use crate::{cluster, features, fuzz, lint, process, tidy, tools};
+
+/// The name of the first step that compiles.
+pub const CLIPPY: &str = "clippy";
 
 /// The packages that `--light` tests. They need neither RocksDB nor DataFusion.
 const LIGHT_PACKAGES: [&str; 3] = ["alluvium-core", "cluster-sim", "xtask"];
@@ -99,7 +102,7 @@ pub fn all(packages: &[Package]) -> Vec<Step> {
         Step::new("features", Light, |run, _| features::check_if_changed(run.root)),
         Step::new("duckdb", Light, |run, report| run.duckdb(report)),
         Step::new("deploy", Light, |run, report| run.deploy(report)),
-        Step::new("clippy", Light, |run, _| run.clippy()),
+        Step::new(CLIPPY, Light, |run, _| run.clippy()),
         Step::new("build", Light, |run, _| run.binaries().map(drop)),
     ];
     let (e2e, mut others): (Vec<_>, Vec<_>) =
@@ -145,12 +148,23 @@ pub struct Runner<'a> {
     root: &'a Path,
     level: Level,
     binaries: OnceCell<Vec<TestBinary>>,
+    /// The process that [`Runner::start_clippy`] has started, until its step waits for it.
+    early_clippy: Cell<Option<Child>>,
+}
+
+impl Drop for Runner<'_> {
+    fn drop(&mut self) {
+        if let Some(mut child) = self.early_clippy.take() {
+            // An earlier step has failed, and that is the error to report.
+            drop(child.kill().and_then(|()| child.wait()));
+        }
+    }
 }
 
 impl<'a> Runner<'a> {
     /// Creates the state for a run at `level`.
     pub fn new(root: &'a Path, level: Level) -> Runner<'a> {
-        Runner { root, level, binaries: OnceCell::new() }
+        Runner { root, level, binaries: OnceCell::new(), early_clippy: Cell::new(None) }
     }
 
     /// Returns cargo's arguments for the packages to test.
@@ -199,11 +213,28 @@ impl<'a> Runner<'a> {
         Ok(())
     }
 
+    /// Starts clippy in the background, because the set-up and the steps before clippy's own leave
+    /// a core idle. Cargo keeps the diagnostics, and that step prints them.
+    pub fn start_clippy(&self) -> Result<()> {
+        let child = self.clippy_command().stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        self.early_clippy.set(Some(child.context("start clippy")?));
+        Ok(())
+    }
+
     fn clippy(&self) -> Result<()> {
+        if let Some(mut child) = self.early_clippy.take() {
+            println!("Waiting for clippy, which has run since the set-up.");
+            child.wait().context("wait for clippy")?;
+        }
+        process::run(&mut self.clippy_command())
+    }
+
+    fn clippy_command(&self) -> Command {
         let mut clippy = cargo::command(self.root);
         clippy.args(["clippy", "--locked", "--all-targets"]).args(self.selection());
         // Unlike `-D warnings`, this reuses the results of a plain `cargo clippy`.
-        process::run(clippy.env("CARGO_BUILD_WARNINGS", "deny"))
+        clippy.env("CARGO_BUILD_WARNINGS", "deny");
+        clippy
     }
 
     /// Runs the test binaries of the package in `dir`. The output of passing tests is shown too,
