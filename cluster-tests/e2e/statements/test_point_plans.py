@@ -200,10 +200,10 @@ class Session:
 
 
 class PointPlans(case.Case):
-    def start(self, count, *objects):
+    def start(self, count, *objects, flags=()):
         secret = self.directory() / "password"
         secret.write_text(PASSWORD)
-        flags = ["--auth=required", f"--admin-password-file={secret}"]
+        flags = [*flags, "--auth=required", f"--admin-password-file={secret}"]
         nodes = [Node(*flags, user="admin", password=PASSWORD) for _ in range(count)]
         self.nodes = self.enterContext(started(nodes))
         self.node = nodes[-1]
@@ -536,6 +536,39 @@ class PointPlans(case.Case):
             self.assertGreater(self.compare(statements[0], [(1, 1)] * 2), 0)
         read()
         self.compare("SELECT id FROM events ORDER BY _offset", [()])
+
+    def test_events_that_expire(self):
+        """Retention removes what point plans have appended, and their views keep its effect."""
+        self.start(
+            1,
+            OBJECTS[0],
+            """CREATE STREAM log (id INT, at TIMESTAMPTZ NOT NULL, raw BYTEA, words TEXT[])
+                WITH (partitions = 1, event_time = 'at', retention = '1 hour')""",
+            "CREATE MATERIALIZED VIEW counts AS SELECT id, count(*) AS n FROM log GROUP BY id",
+            flags=["--segment-age=200ms"],
+        )
+        insert = "INSERT INTO log VALUES (%s, %s, %s, %s)"
+        lookup = ("SELECT n FROM counts WHERE id = %s", KEYS)
+        old = [(1, datetime(2020, 1, 1, tzinfo=UTC), b"\x00", ["a", None])] * 3
+        self.check([(insert, old), lookup])
+        with self.transaction():
+            self.check([(insert, old)])
+        counted = self.node.sql("TABLE fast.counts")
+
+        def has_expired():
+            # Retention waits for the state of folds to be flushed, which the drop of a view does.
+            self.define(
+                "CREATE MATERIALIZED VIEW passing AS SELECT count(*) FROM log",
+                "DROP MATERIALIZED VIEW passing",
+            )
+            return not any(self.node.sql(f"TABLE {it}.log") for it in ("fast", "slow"))
+
+        until(has_expired)
+        self.assertEqual(self.node.sql("TABLE fast.counts"), counted)
+
+        self.check([lookup, (insert, [(2, datetime.now(UTC), b"", [])] * 3), lookup])
+        self.compare("SELECT _offset, * FROM log ORDER BY _offset", [()])
+        self.assertEqual(self.node.sql("SELECT DISTINCT id FROM fast.log"), [(2,)])
 
     def test_groups_of_each_type(self):
         columns = ", ".join(f"{name} {column[0]}" for name, column in PLAIN.items())
