@@ -92,8 +92,9 @@ class LargeWindows(unittest.TestCase):
             f"SELECT id, length({long}) AS n FROM visits WHERE cardinality({letters}) > 0",
             f"SELECT id, cardinality({letters}) + 10000 AS n FROM visits",
         ]
+        flags = f"--memory-bytes={BUDGET_MB}MB", "--query-timeout=10m"
         for query in queries:
-            with self.subTest(query), Node(f"--memory-bytes={BUDGET_MB}MB") as node:
+            with self.subTest(query), Node(*flags) as node:
                 node.sql("CREATE STREAM visits (id BIGINT)")
                 node.sql("INSERT INTO visits SELECT * FROM generate_series(1, 30000)")
                 node.sql(f"CREATE MATERIALIZED VIEW v WITH (dataflow = true) AS {query}")
