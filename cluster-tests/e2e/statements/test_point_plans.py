@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from time import sleep
 from uuid import UUID
 
 import psycopg
@@ -18,6 +19,7 @@ from federation.servers import Node, until
 from partitions.case import metric
 from transactions.cluster import started
 
+ATTEMPTS = 15
 PASSWORD = "a long password"
 TOKEN = "00000000-0000-0000-0000-00000000000"
 OBJECTS = [
@@ -246,11 +248,21 @@ class PointPlans(case.Case):
             self.assertEqual(fast.outcome(text, values, is_prepared), planned, (text, values))
         return self.count() - before
 
-    def check(self, statements, is_prepared=True, has_plan=True):
-        for text, runs in statements:
-            # A plan expires with any change of the catalog, and an index may still be incomplete.
-            counts = (self.compare(text, runs, is_prepared) for _ in range(5 if has_plan else 1))
-            self.assertEqual(any(counts), has_plan, text)
+    def check(self, statements, is_prepared=True, has_plan=True, undo=()):
+        """Compares statements, and repeats all of them until each has run from a point plan.
+
+        A plan expires with any change of the catalog, and an index may still be incomplete. An
+        insert can be repeated only after a deletion among the statements or in `undo`.
+        """
+        with_plan = set()
+        for attempt in range(ATTEMPTS if has_plan else 1):
+            if attempt:
+                sleep(attempt**2 / 100)
+                self.define(*undo)
+            with_plan |= {text for text, runs in statements if self.compare(text, runs, is_prepared)}
+            if all(text in with_plan for text, _ in statements):
+                break
+        self.assertEqual(with_plan, {text for text, _ in statements if has_plan})
         self.compare("SELECT * FROM t ORDER BY kind, id", [()], is_prepared=False)
 
     def check_statements(self):
@@ -259,7 +271,7 @@ class PointPlans(case.Case):
             SELECT n, 'y', -1 FROM generate_series(101, 300) AS s (n)""")
         for is_prepared in (True, False):
             self.define("DELETE FROM users")
-            self.check([*TABLE, *RANGES, *OTHERS], is_prepared)
+            self.check([*TABLE, *RANGES, *OTHERS], is_prepared, undo=["DELETE FROM users"])
             self.compare(
                 "SELECT n FROM fold WHERE token = %s", [(TOKEN + it,) for it in "aB"], is_prepared
             )
@@ -629,7 +641,7 @@ class PointPlans(case.Case):
 
     def test_a_plan_follows_its_session(self):
         self.start(1, OBJECTS[0], OBJECTS[2])
-        self.check([TABLE[1], (SELECT, KEYS)])
+        self.check([*TABLE[:2], (SELECT, KEYS)])
 
         def runs_after_eviction():
             self.compare(SELECT, KEYS[:2])
@@ -644,7 +656,8 @@ class PointPlans(case.Case):
 
         # A key that a sequence draws is taken, and the statement must not draw another.
         self.define("INSERT INTO users (id) VALUES (3)")
-        self.check([(OTHERS[1][0], [(TOKEN + it,) for it in "1234"])])
+        inserts = (OTHERS[1][0], [(TOKEN + it,) for it in "1234"])
+        self.check([inserts], undo=["DELETE FROM users"])
 
         for change, undo in [
             ("SET ROLE ann", "RESET ROLE"),
