@@ -297,7 +297,7 @@ impl CachedPlan {
         self.computed.is_empty()
     }
 
-    fn result(
+    pub(super) fn result(
         &self,
         context: &Context,
         (schema, batches): (SchemaRef, output::BatchStream),

@@ -156,6 +156,19 @@ pub trait ViewHost: Send + Sync {
         Err(without_views())
     }
 
+    /// Like [`ViewHost::read_view`], for the group of one key. Returns `None` if the host reads
+    /// only selections.
+    async fn read_group(
+        &self,
+        view: &View,
+        freshness: &Freshness,
+        read: &GroupLookup,
+        key: &Keys,
+    ) -> Result<Option<GroupRead>, HostError> {
+        let _ = (view, freshness, read, key);
+        Ok(None)
+    }
+
     /// Reads the group of one key linearizably, if that needs no wait and does not fail.
     fn try_read_group(&self, _view: &View, _read: &GroupLookup, _key: &Keys) -> Option<GroupRead> {
         None
@@ -264,11 +277,13 @@ pub struct ViewRead {
     pub quarantined: u64,
 }
 
-/// The result of [`ViewHost::try_read_group`].
+/// The result of [`ViewHost::read_group`].
 #[derive(Debug)]
 pub struct GroupRead {
     /// The result of each requested aggregate, if the key has a group.
     pub aggregates: Option<Vec<ArrayRef>>,
+    /// The frontier at which the group was read.
+    pub frontier: Frontier,
     /// The number of events that the view has quarantined.
     pub quarantined: u64,
 }

@@ -577,6 +577,16 @@ impl ViewHost for NodeHost {
         self.read_groups(view, freshness, selection).await
     }
 
+    async fn read_group(
+        &self,
+        view: &View,
+        freshness: &Freshness,
+        read: &GroupLookup,
+        key: &Keys,
+    ) -> Result<Option<GroupRead>, HostError> {
+        self.read_one_group(view, freshness, read, key).await.map(Some)
+    }
+
     fn try_read_group(&self, view: &View, read: &GroupLookup, key: &Keys) -> Option<GroupRead> {
         self.read_ready_group(view, read, key)
     }

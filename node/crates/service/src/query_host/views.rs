@@ -39,6 +39,18 @@ const INLINE_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of quarantined events listed per view partition. The newest are listed.
 const QUARANTINE_ROWS_MAX: usize = 1_000;
 
+/// Returns an empty merge for a view. The flag is true if the read is short and local.
+type StartMerge<'a> = &'a (dyn Fn(&Maintained, bool) -> Result<Merge, HostError> + Sync);
+
+/// The groups of all partitions, before they become a result.
+struct Read {
+    gathered: Gathered,
+    /// True if they are too few for a handoff to the blocking pool.
+    is_short: bool,
+    /// True if no group is in two partitions.
+    is_disjoint: bool,
+}
+
 impl NodeHost {
     pub(super) async fn create(
         &self,
@@ -83,45 +95,71 @@ impl NodeHost {
         freshness: &Freshness,
         selection: &Selection,
     ) -> Result<ViewRead, HostError> {
+        let start = |maintained: &Maintained, is_small: bool| {
+            let merge = merge_of(maintained, selection)?;
+            Ok(if is_small { merge } else { self.limited(merge) })
+        };
+        let Read { gathered, is_short, .. } =
+            self.gather_keys(view, freshness, selection.keys(), &start).await?;
+        if is_short {
+            return finish(gathered);
+        }
+        tokio::task::spawn_blocking(move || finish(gathered)).await.map_err(unavailable)?
+    }
+
+    /// Reads one group at the requested freshness.
+    pub(super) async fn read_one_group(
+        &self,
+        view: &View,
+        freshness: &Freshness,
+        read: &GroupLookup,
+        key: &Keys,
+    ) -> Result<GroupRead, HostError> {
+        let start = |_: &Maintained, _: bool| read.merge().map_err(finish_error);
+        let Read { gathered, is_disjoint, .. } =
+            self.gather_keys(view, freshness, key, &start).await?;
+        finish_group(read, gathered, is_disjoint)
+    }
+
+    async fn gather_keys(
+        &self,
+        view: &View,
+        freshness: &Freshness,
+        keys: &Keys,
+        start: StartMerge<'_>,
+    ) -> Result<Read, HostError> {
         let mut tries = Retries::default();
         loop {
-            match self.try_read(view, freshness, selection, &tries).await {
+            match self.try_gather_keys(view, freshness, keys, start, &tries).await {
                 Ok(read) => return Ok(read),
                 Err(error) => tries.after(error).await?,
             }
         }
     }
 
-    async fn try_read(
+    async fn try_gather_keys(
         &self,
         view: &View,
         freshness: &Freshness,
-        selection: &Selection,
+        keys: &Keys,
+        start: StartMerge<'_>,
         tries: &Retries,
-    ) -> Result<ViewRead, ViewPartitionError> {
+    ) -> Result<Read, ViewPartitionError> {
         let served = self.served_view(view)?;
         let maintained = maintained(&served)?;
         let stream = self.served(&maintained.stream)?;
         let locations = partitions::locations(&served, &stream)?;
         let mut ends = partitions::ends(&stream, freshness).await?;
         let holds = Holds::if_torn(tries, &stream, &mut ends).await?;
-        let (merge, keys) = (merge_of(maintained, selection)?, selection.keys());
         let is_short = is_short(&served, keys);
-        let merge = if is_short && locations.iter().all(Location::is_local) {
-            merge
-        } else {
-            self.limited(merge)
-        };
+        let merge = start(maintained, is_short && locations.iter().all(Location::is_local))?;
         let gathered = partitions::gather(&locations, &ends, merge, keys, is_short).await?;
         check_frontier(view, &gathered.frontier, &ends, freshness)?;
         if !freshness.is_exact(stream.stream.id) {
             check_cut(&stream, &gathered).await?;
         }
         drop(holds);
-        if is_short {
-            return Ok(finish(gathered)?);
-        }
-        Ok(tokio::task::spawn_blocking(move || finish(gathered)).await.map_err(unavailable)??)
+        Ok(Read { gathered, is_short, is_disjoint: maintained.disjoint })
     }
 
     /// Reads one group, if this node is the stream's sole voter and has folded all its events.
@@ -144,8 +182,7 @@ impl NodeHost {
             check_frontier(view, &gathered.frontier, &ends, &Freshness::Linearizable).ok()?;
             check_cut(&stream, &gathered).now_or_never()?.ok()?;
         }
-        let aggregates = read.finish(&gathered.groups, maintained.disjoint).ok()?;
-        Some(GroupRead { aggregates, quarantined: gathered.quarantined })
+        finish_group(read, gathered, maintained.disjoint).ok()
     }
 
     fn limited(&self, merge: Merge) -> Merge {
@@ -502,6 +539,16 @@ pub(super) async fn finish_all(all: Vec<Gathered>) -> Result<Vec<ViewRead>, Host
 fn finish(gathered: Gathered) -> Result<ViewRead, HostError> {
     let Gathered { groups, frontier, quarantined, .. } = gathered;
     Ok(ViewRead { groups: groups.finish_in_parts().map_err(finish_error)?, frontier, quarantined })
+}
+
+fn finish_group(
+    read: &GroupLookup,
+    gathered: Gathered,
+    is_disjoint: bool,
+) -> Result<GroupRead, HostError> {
+    let Gathered { groups, frontier, quarantined, .. } = gathered;
+    let aggregates = read.finish(groups, is_disjoint).map_err(finish_error)?;
+    Ok(GroupRead { aggregates, frontier, quarantined })
 }
 
 /// True if the read is cheaper than a handoff to the blocking pool.

@@ -9,6 +9,9 @@ use super::layout::{Layout, WindowLayout};
 use super::merge::Merged;
 use super::stored::KeyRange;
 
+/// The most panes that a read looks up by their keys. It scans for more.
+const LOOKED_UP_PANES_MAX: u64 = 1_024;
+
 /// The panes of a definition with hopping windows.
 ///
 /// A *block* is a span of one window's size that starts at a multiple of that size. A window thus
@@ -139,6 +142,12 @@ impl Panes<'_> {
             keys.extend(starts.into_iter().map(|start| self.key(start, rest)));
         }
         keys.into_iter().collect()
+    }
+
+    /// Returns true if this many windows have so few panes that a read looks each one up.
+    pub(super) fn are_looked_up(&self, window_count: usize) -> bool {
+        let each = (self.size / pane_length(self.slide, self.size)).unsigned_abs();
+        each.saturating_mul(window_count as u64) <= LOOKED_UP_PANES_MAX
     }
 
     /// Returns the keys of all panes that some windows can have, each once.

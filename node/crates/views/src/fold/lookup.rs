@@ -24,13 +24,12 @@ pub struct GroupLookup {
 }
 
 impl GroupLookup {
-    /// Returns `None` if a row is assembled from several groups, or if an aggregate has a set of
-    /// values, which would be slow to copy.
+    /// Returns `None` if a row needs a scan, as a session or a window of very many panes does.
     #[must_use]
     pub fn new(definition: &Arc<Definition>, aggregates: Vec<usize>) -> Option<GroupLookup> {
         let layout = Layout::new(Arc::clone(definition)).ok()?;
-        let is_assembled = assemble::panes(&layout).is_some() || layout.session_gap().is_some();
-        if is_assembled || layout.value_sets().any(|index| aggregates.contains(&index)) {
+        let has_many_panes = assemble::panes(&layout).is_some_and(|it| !it.are_looked_up(1));
+        if has_many_panes || layout.session_gap().is_some() {
             return None;
         }
         let kept = (0..definition.aggregates.len()).map(|index| aggregates.contains(&index));
@@ -61,10 +60,12 @@ impl GroupLookup {
     /// Fails if a result is out of range for its type.
     pub fn finish(
         &self,
-        merge: &Merge,
+        mut merge: Merge,
         is_disjoint: bool,
     ) -> Result<Option<Vec<ArrayRef>>, FoldError> {
-        if merge.groups.table.len() == 0 || !is_disjoint && merge.is_dropped(0) {
+        merge.assemble_windows()?;
+        let is_whole = is_disjoint && !merge.has_panes();
+        if merge.groups.table.len() == 0 || !is_whole && merge.is_dropped(0) {
             return Ok(None);
         }
         let results = self.aggregates.iter().map(|index| merge.groups.states[*index].finish(&[0]));

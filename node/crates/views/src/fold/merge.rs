@@ -391,9 +391,7 @@ impl Merge {
     /// # Errors
     /// Fails if a result is out of range for its type.
     pub fn finish(mut self) -> Result<Vec<RecordBatch>, FoldError> {
-        if let Some(windows) = hopping::windows(&self.layout, &self.groups, &self.wanted)? {
-            self.groups = windows;
-        }
+        self.assemble_windows()?;
         let mut slots = self.groups.slots();
         if !self.disjoint && self.layout.session_gap().is_some() {
             slots = assemble::sessions(&self.layout, &mut self.groups)?;
@@ -420,6 +418,14 @@ impl Merge {
             self.batches.push(rows);
         }
         Ok(self.batches)
+    }
+
+    /// Replaces panes with the wanted hopping windows.
+    pub(super) fn assemble_windows(&mut self) -> Result<(), FoldError> {
+        if let Some(windows) = hopping::windows(&self.layout, &self.groups, &self.wanted)? {
+            self.groups = windows;
+        }
+        Ok(())
     }
 
     /// Returns true if some partition has dropped its share of the window in a slot.

@@ -1,11 +1,13 @@
 //! Reads groups from memory and storage.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
 use alluvium_core::ids::Offset;
 
 use super::ahead::Superseded;
+use super::assemble::panes;
 use super::error::{DefinitionError, FoldError};
 use super::merge::Merge;
 use super::resident::{GroupHeader, SlotStatus};
@@ -77,15 +79,18 @@ impl ViewState {
                 self.read_range(&range, source, into)
             }
             Keys::These(keys) => {
-                for range in into.restrict_to(keys) {
-                    self.read_range(&range, source, into)?;
-                }
-                let keys: Vec<&[u8]> = if into.has_panes() {
-                    Vec::new()
-                } else {
-                    keys.iter().map(Vec::as_slice).collect()
+                let ranges = into.restrict_to(keys);
+                let stored = match panes(&self.layout) {
+                    None => Cow::Borrowed(keys),
+                    Some(panes) if panes.are_looked_up(keys.len()) => {
+                        Cow::Owned(panes.within(keys.iter()))
+                    }
+                    // These ranges have the panes of all groups.
+                    Some(_) => {
+                        return ranges.iter().try_for_each(|it| self.read_range(it, source, into));
+                    }
                 };
-                self.read_keys(&keys, source, into)
+                self.read_keys(&Vec::from_iter(stored.iter().map(Vec::as_slice)), source, into)
             }
         }
     }

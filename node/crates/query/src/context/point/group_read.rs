@@ -1,14 +1,45 @@
-//! Reads one group of a fold as plain values, on the statement's own thread.
+//! Reads one group of a fold as plain values.
 
+use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
+use alluvium_sql::parser::tag::CommandTag;
 use futures::FutureExt;
 
 use super::ValueRows;
-use crate::context::Context;
 use crate::context::plan_cache::CachedPlan;
-use crate::host::quarantine_notice;
+use crate::context::result::are_plain_rows;
+use crate::context::{Context, QueryResult};
+use crate::host::{Freshness, quarantine_notice};
 
 impl CachedPlan {
+    /// Runs a lookup. Returns `None` unless it is current, and its result is one plain group.
+    pub(crate) async fn run_group(
+        &self,
+        context: &Context,
+        parameters: &[Parameter],
+        freshness: &Freshness,
+    ) -> Result<Option<QueryResult>, SqlError> {
+        let bound = self.lookup.as_ref().and_then(|lookup| {
+            let plan = lookup.group.as_ref().filter(|plan| are_plain_rows(&[], &plan.schema))?;
+            Some((plan, plan.bind(&lookup.values(parameters)?)?))
+        });
+        let Some((plan, (key, encoded))) = bound else { return Ok(None) };
+        let catalog = context.host.catalog();
+        let read = context.host.read_group(&self.view, freshness, &plan.read, &encoded).await;
+        if context.outdated(&catalog, self.view.definition.folds.as_slice()).await?.is_some() {
+            return Ok(None);
+        }
+        let Some(read) = read? else { return Ok(None) };
+        let rows = Vec::from_iter(read.aggregates.map(|aggregates| plan.row(&key, &aggregates)));
+        if !are_plain_rows(&rows, &plan.schema) {
+            return Ok(None);
+        }
+        let QueryResult { schema, batches, values, .. } =
+            QueryResult::of_values(&plan.schema, rows, CommandTag::Select, Vec::new());
+        let result = self.result(context, (schema, batches), read.frontier, read.quarantined);
+        Ok(Some(QueryResult { values, ..result }))
+    }
+
     /// Runs a linearizable lookup outside a transaction. Returns `None` if it would have to wait,
     /// and after an error.
     pub(crate) fn try_values(

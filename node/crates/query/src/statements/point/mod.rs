@@ -63,8 +63,12 @@ impl<'a> Candidate<'a> {
                 Box::pin(read::select(context, template, parameters)).await?
             }
             PointPlan::Groups(cached) => {
-                let Some(hit) = cached.bind(parameters) else { return Ok(None) };
-                return Box::pin(context.run_hit(hit, freshness)).await;
+                let group = Box::pin(cached.run_group(context, parameters, freshness)).await?;
+                if group.is_none() {
+                    let Some(hit) = cached.bind(parameters) else { return Ok(None) };
+                    return Box::pin(context.run_hit(hit, freshness)).await;
+                }
+                group
             }
             PointPlan::Append(template) => Box::pin(template.append(context, parameters)).await?,
             PointPlan::Range(template) if matches!(freshness, Freshness::Linearizable) => {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use alluvium_formats::value::Value;
 use alluvium_views::fold::{Definition, GroupLookup, Keys};
 use arrow::array::ArrayRef;
+use arrow::datatypes::SchemaRef;
 use datafusion::common::ScalarValue;
 use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_plan::ExecutionPlan;
@@ -12,11 +13,14 @@ use datafusion::physical_plan::filter::FilterExec;
 use datafusion::physical_plan::projection::ProjectionExec;
 
 use super::scan::GroupsExec;
+use crate::output::plain_schema;
 
 /// A lookup whose result only copies keys and aggregates of one group.
 #[derive(Debug)]
 pub(crate) struct GroupPlan {
     pub read: GroupLookup,
+    /// The columns of the result, as a client gets them.
+    pub schema: SchemaRef,
     /// For each grouping key, the index of its comparison.
     comparisons: Vec<usize>,
     returned: Vec<Source>,
@@ -55,7 +59,8 @@ impl GroupPlan {
             returned.push(Source::Aggregate(aggregates.len()));
             aggregates.push(definition.aggregates.iter().position(|column| column.name == name)?);
         }
-        Some(GroupPlan { read: GroupLookup::new(definition, aggregates)?, comparisons, returned })
+        let read = GroupLookup::new(definition, aggregates)?;
+        Some(GroupPlan { read, schema: plain_schema(&plan.schema()), comparisons, returned })
     }
 
     /// Returns the values of the key and their encoding, given the value of each comparison.
