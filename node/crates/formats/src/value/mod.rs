@@ -12,18 +12,18 @@ use std::sync::Arc;
 use alluvium_core::routing::KeyBytes;
 use arrow::array::{
     Array, ArrayRef, AsArray as _, BinaryArray, BinaryViewArray, BooleanArray, ListArray,
-    PrimitiveArray, RecordBatch, StringArray, StringViewArray, new_null_array,
+    PrimitiveArray, RecordBatch, StringArray, StringViewArray, StructArray, new_null_array,
 };
 use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::compute::{SortOptions, cast, concat};
 use arrow::datatypes::{
-    ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, FieldRef, Float32Type, Float64Type,
-    Int16Type, Int32Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
-    SchemaRef, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
+    ArrowPrimitiveType, DataType, Date32Type, Decimal128Type, FieldRef, Fields, Float32Type,
+    Float64Type, Int16Type, Int32Type, Int64Type, IntervalMonthDayNano, IntervalMonthDayNanoType,
+    IntervalUnit, SchemaRef, Time64MicrosecondType, TimeUnit, TimestampMicrosecondType,
 };
 use arrow::error::ArrowError;
 
-/// The most items of a plain list. A longer one takes much less memory as an Arrow array.
+/// The most items in all lists of a plain value. More take much less memory as an Arrow array.
 pub const LIST_ITEMS_MAX: usize = 4_096;
 
 /// The value of a column. All but [`Value::Other`] are *plain*.
@@ -59,8 +59,10 @@ pub enum Value {
     TimestampTz(i64),
     /// `INTERVAL`
     Interval(IntervalMonthDayNano),
-    /// At most [`LIST_ITEMS_MAX`] plain values, none of which is a list.
+    /// A list of plain values.
     List(Vec<Value>),
+    /// A struct of plain values, each with its field.
+    Struct(Vec<(FieldRef, Value)>),
     /// Any other value, as the only element of an array.
     Other(ArrayRef),
 }
@@ -69,7 +71,8 @@ pub enum Value {
 #[must_use]
 pub fn is_plain(data_type: &DataType) -> bool {
     match data_type {
-        DataType::List(item) => !item.data_type().is_nested() && is_plain(item.data_type()),
+        DataType::List(item) => is_plain(item.data_type()),
+        DataType::Struct(fields) => fields.iter().all(|field| is_plain(field.data_type())),
         other => is_ordered(other) || *other == DataType::Interval(IntervalUnit::MonthDayNano),
     }
 }
@@ -116,14 +119,31 @@ impl Value {
             DataType::Interval(IntervalUnit::MonthDayNano) => {
                 Value::Interval(array.as_primitive::<IntervalMonthDayNanoType>().value(row))
             }
-            list @ DataType::List(_) if is_plain(list) => {
-                let items = array.as_list::<i32>().value(row);
-                if LIST_ITEMS_MAX < items.len() {
-                    return Value::Other(array.slice(row, 1));
-                }
-                Value::List((0..items.len()).map(|item| Value::at(&items, item)).collect())
+            other => {
+                let mut room = LIST_ITEMS_MAX;
+                let nested = is_plain(other).then(|| Value::nested_at(array, row, &mut room));
+                nested.flatten().unwrap_or_else(|| Value::Other(array.slice(row, 1)))
             }
-            _ => Value::Other(array.slice(row, 1)),
+        }
+    }
+
+    /// Copies a value of a plain type, unless its lists have more than `room` items.
+    fn nested_at(array: &dyn Array, row: usize, room: &mut usize) -> Option<Value> {
+        match array.data_type() {
+            DataType::List(_) if array.is_valid(row) => {
+                let items = array.as_list::<i32>().value(row);
+                *room = room.checked_sub(items.len())?;
+                let items = (0..items.len()).map(|item| Value::nested_at(&items, item, room));
+                items.collect::<Option<_>>().map(Value::List)
+            }
+            DataType::Struct(fields) if array.is_valid(row) => {
+                let members =
+                    fields.iter().zip(array.as_struct().columns()).map(|(field, column)| {
+                        Some((Arc::clone(field), Value::nested_at(column, row, room)?))
+                    });
+                members.collect::<Option<_>>().map(Value::Struct)
+            }
+            _ => Some(Value::at(array, row)),
         }
     }
 
@@ -183,6 +203,12 @@ impl Value {
             (Value::List(items), DataType::List(field)) => {
                 items.iter().all(|item| item.has_type(field.data_type()))
             }
+            (Value::Struct(members), DataType::Struct(fields)) => {
+                members.len() == fields.len()
+                    && members.iter().zip(fields).all(|((own, value), field)| {
+                        own.name() == field.name() && value.has_type(field.data_type())
+                    })
+            }
             (Value::Null, _)
             | (Value::Boolean(_), DataType::Boolean)
             | (Value::SmallInt(_), DataType::Int16)
@@ -211,7 +237,11 @@ pub fn row_of(batch: &RecordBatch, row: usize, width: usize) -> Vec<Value> {
 /// Returns about the size that a row has in a batch.
 #[must_use]
 pub fn row_bytes(row: &[Value]) -> usize {
-    let sizes = row.iter().map(|value| match value {
+    row.iter().map(value_bytes).sum()
+}
+
+fn value_bytes(value: &Value) -> usize {
+    match value {
         Value::Null | Value::Boolean(_) => 1,
         Value::SmallInt(_) => 2,
         Value::Integer(_) | Value::Real(_) | Value::Date(_) => 4,
@@ -224,9 +254,9 @@ pub fn row_bytes(row: &[Value]) -> usize {
         Value::Text(text) => 4 + text.len(),
         Value::Bytes(bytes) => 4 + bytes.len(),
         Value::List(items) => 4 + row_bytes(items),
+        Value::Struct(members) => members.iter().map(|(_, member)| value_bytes(member)).sum(),
         Value::Other(array) => crate::rows::own_column_bytes(array),
-    });
-    sizes.sum()
+    }
 }
 
 /// Returns the hash that [`crate::rows::key_hashes`] gives a key, if its types are all ordered.
@@ -250,7 +280,9 @@ pub fn key_hash(key: &[Value]) -> Option<u64> {
             Value::Numeric(units, _, scale) => bytes.push_i128(*units, (*scale).try_into().ok()?),
             Value::Text(text) => bytes.push_text(text),
             Value::Bytes(value) => bytes.push_bytes(value),
-            Value::Interval(_) | Value::List(_) | Value::Other(_) => return None,
+            Value::Interval(_) | Value::List(_) | Value::Struct(_) | Value::Other(_) => {
+                return None;
+            }
         }
     }
     Some(alluvium_core::routing::hash(bytes.as_slice()))
@@ -314,6 +346,9 @@ pub fn array_of(data_type: &DataType, values: &[&Value]) -> Result<ArrayRef, Arr
         DataType::List(item) => {
             lists(item, &Vec::from_iter(contents!(Value::List(it) => &it[..])))?
         }
+        DataType::Struct(fields) => {
+            structs(fields, &Vec::from_iter(contents!(Value::Struct(it) => &it[..])))?
+        }
         DataType::Int16 => numbers::<Int16Type>(data_type, contents!(Value::SmallInt(it) => *it)),
         DataType::Int32 => numbers::<Int32Type>(data_type, contents!(Value::Integer(it) => *it)),
         DataType::Int64 => numbers::<Int64Type>(data_type, contents!(Value::BigInt(it) => *it)),
@@ -345,6 +380,20 @@ fn lists(item: &FieldRef, lists: &[Option<&[Value]>]) -> Result<ArrayRef, ArrowE
     Ok(Arc::new(ListArray::try_new(Arc::clone(item), offsets, items, nulls)?))
 }
 
+fn structs(
+    fields: &Fields,
+    structs: &[Option<&[(FieldRef, Value)]>],
+) -> Result<ArrayRef, ArrowError> {
+    let columns = fields.iter().enumerate().map(|(index, field)| {
+        let values = structs.iter().map(|it| it.map_or(&Value::Null, |members| &members[index].1));
+        array_of(field.data_type(), &Vec::from_iter(values))
+    });
+    let columns = columns.collect::<Result<_, _>>()?;
+    let nulls = NullBuffer::from_iter(structs.iter().map(Option::is_some));
+    let nulls = (nulls.null_count() != 0).then_some(nulls);
+    Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, nulls, structs.len())?))
+}
+
 /// Builds an array, which has a null mask only if it needs one.
 fn numbers<T: ArrowPrimitiveType>(
     data_type: &DataType,
@@ -358,13 +407,13 @@ fn numbers<T: ArrowPrimitiveType>(
 
 #[cfg(test)]
 mod tests {
-    use arrow::array::{Int64Array, StructArray, make_comparator};
+    use arrow::array::{Int64Array, make_comparator};
     use arrow::datatypes::{Field, Schema};
 
     use super::*;
     use crate::rows::key_hashes;
 
-    /// Returns a batch with the numbers 0 and 7, and a null, in each plain type and a struct.
+    /// Returns a batch with the numbers 0 and 7, and a null, in each plain type.
     fn sample() -> RecordBatch {
         let zoned = DataType::Timestamp(TimeUnit::Microsecond, Some("+00:00".into()));
         let types = [
@@ -405,6 +454,18 @@ mod tests {
         assert!(matches!(values, [Value::List(_), Value::Other(_)]));
         let built = array_of(lists.data_type(), &values.each_ref()).unwrap();
         assert_eq!(built.as_list::<i32>(), &lists);
+    }
+
+    #[test]
+    fn the_lists_within_a_value_share_one_limit() {
+        let list = DataType::new_list(DataType::Int64, true);
+        let fields = Fields::from_iter(["a", "b"].map(|name| Field::new(name, list.clone(), true)));
+        for (count, is_plain) in [(LIST_ITEMS_MAX / 2, true), (LIST_ITEMS_MAX / 2 + 1, false)] {
+            let items = Value::List(vec![Value::BigInt(7); count]);
+            let pair = Value::Struct(fields.iter().map(|it| (it.clone(), items.clone())).collect());
+            let array = array_of(&DataType::Struct(fields.clone()), &[&pair]).unwrap();
+            assert_eq!(Value::at(&array, 0) == pair, is_plain);
+        }
     }
 
     #[test]

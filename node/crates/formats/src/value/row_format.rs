@@ -6,12 +6,15 @@
 //! fixed width:  1 | big-endian, sign flipped        null: ff | zeros
 //! text, bytes:  2 | blocks       empty: 1           null: ff
 //! list:         2 | blocks of an item | … | 1       null: ff
+//! struct:       1 | its members                     null: ff | a null for each member
 //! block:        8 bytes, or 32 from the fifth on | ff, or in the last one the bytes used
 //! ```
 //!
 //! With nulls first, a null begins with 0. A descending column inverts the bytes of its values,
-//! except for the 1 before one of fixed width. The content of an item's blocks is that item as an
-//! ascending column.
+//! except for the 1 before a struct or a value of fixed width. The content of an item's blocks is
+//! that item as an ascending column.
+
+use std::sync::Arc;
 
 use arrow::compute::SortOptions;
 use arrow::datatypes::{DataType, IntervalMonthDayNano, IntervalUnit, TimeUnit};
@@ -53,7 +56,13 @@ pub fn encode_key(key: &[Value]) -> Option<Vec<u8>> {
             Value::Numeric(units, ..) => put_signed(units.to_be_bytes(), &mut bytes),
             Value::Text(text) => put_text(text.as_bytes(), &mut bytes),
             Value::Bytes(value) => put_text(value, &mut bytes),
-            Value::Null | Value::Interval(_) | Value::List(_) | Value::Other(_) => return None,
+            Value::Null
+            | Value::Interval(_)
+            | Value::List(_)
+            | Value::Struct(_)
+            | Value::Other(_) => {
+                return None;
+            }
         }
     }
     Some(bytes)
@@ -105,9 +114,10 @@ pub fn decode<'a>(
     width: usize,
 ) -> Option<Vec<Value>> {
     let mut row = vec![Value::Null; width];
-    let mut reader = Reader { bytes, mask: 0 };
+    let mut reader = Reader { bytes, mask: 0, room: 0 };
     for (column, data_type, options) in columns {
         reader.mask = if options.descending { u8::MAX } else { 0 };
+        reader.room = LIST_ITEMS_MAX;
         match (row.get_mut(column), data_type.primitive_width()) {
             (Some(value), _) => *value = reader.value(data_type)?,
             (None, Some(skipped)) => reader.bytes = reader.bytes.get(1 + skipped..)?,
@@ -122,6 +132,8 @@ struct Reader<'a> {
     bytes: &'a [u8],
     /// The bits that the next column has inverted.
     mask: u8,
+    /// The number of items that the lists of that column may still have.
+    room: usize,
 }
 
 impl Reader<'_> {
@@ -133,6 +145,11 @@ impl Reader<'_> {
             }
             DataType::Binary | DataType::BinaryView => Value::Bytes(self.blocks(marker)?),
             DataType::List(item) => Value::List(self.items(marker, item.data_type())?),
+            DataType::Struct(fields) => {
+                let members =
+                    fields.iter().map(|it| Some((Arc::clone(it), self.value(it.data_type())?)));
+                Value::Struct(members.collect::<Option<_>>()?)
+            }
             DataType::Boolean => Value::Boolean(self.byte()? != 0),
             DataType::Int16 => Value::SmallInt(i16::from_be_bytes(self.signed()?)),
             DataType::Int32 => Value::Integer(i32::from_be_bytes(self.signed()?)),
@@ -195,10 +212,10 @@ impl Reader<'_> {
     fn items(&mut self, mut marker: u8, data_type: &DataType) -> Option<Vec<Value>> {
         let mut items = Vec::new();
         while marker ^ self.mask == TEXT {
-            if items.len() == LIST_ITEMS_MAX {
-                return None;
-            }
-            items.push(Reader { bytes: &self.blocks(marker)?, mask: 0 }.value(data_type)?);
+            let bytes = self.blocks(marker)?;
+            let mut item = Reader { bytes: &bytes, mask: 0, room: self.room.checked_sub(1)? };
+            items.push(item.value(data_type)?);
+            self.room = item.room;
             marker = *self.bytes.split_off_first()?;
         }
         Some(items)
@@ -207,9 +224,7 @@ impl Reader<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use arrow::datatypes::{Field, Schema};
+    use arrow::datatypes::{Field, Fields, Schema};
     use arrow::row::{RowConverter, SortField};
     use cluster_fuzz::Target;
     use proptest::prelude::*;
@@ -218,6 +233,11 @@ mod tests {
     use crate::value::{batch_of, is_ordered};
 
     const ASCENDING: SortOptions = SortOptions { descending: false, nulls_first: false };
+
+    fn members() -> Fields {
+        let tags = DataType::new_list(DataType::Utf8, true);
+        Fields::from(vec![Field::new("n", DataType::Int64, true), Field::new("tags", tags, true)])
+    }
 
     fn types() -> Vec<DataType> {
         let time =
@@ -231,13 +251,18 @@ mod tests {
         let list = |item| DataType::new_list(item, true);
         let interval = DataType::Interval(IntervalUnit::MonthDayNano);
         let unordered = [interval, list(DataType::Utf8), list(DataType::Int64)];
-        [texts, integers, fractions, times, others, unordered].concat()
+        let pair = DataType::Struct(members());
+        let nested = [pair.clone(), list(pair), list(list(DataType::Utf8))];
+        [texts, integers, fractions, times, others, unordered, nested].concat()
     }
 
     /// Returns a row of [`types`].
     fn row(text: &str, number: i64) -> Vec<Value> {
         let float = number as f64 / 3.0;
         let units = i128::from(number) << 40;
+        let words = Value::List(text.split('a').map(|item| Value::Text(item.into())).collect());
+        let pair =
+            |values: [Value; 2]| Value::Struct(members().iter().cloned().zip(values).collect());
         [
             [
                 Value::Text(text.into()),
@@ -250,8 +275,13 @@ mod tests {
             [Value::Bytes(text.into()), Value::Bytes(vec![0xff; text.len()]), Value::Time(number)],
             [
                 Value::Interval(IntervalMonthDayNano::new(number as i32, -1, number)),
-                Value::List(text.split('a').map(|item| Value::Text(item.into())).collect()),
+                words.clone(),
                 Value::List([Value::BigInt(number), Value::Null][..text.len() % 3].to_vec()),
+            ],
+            [
+                pair([Value::BigInt(number), words.clone()]),
+                Value::List(vec![Value::Null, pair([Value::Null, Value::Null])]),
+                Value::List(vec![words, Value::Null, Value::List(Vec::new())]),
             ],
         ]
         .concat()

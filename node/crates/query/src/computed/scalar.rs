@@ -245,7 +245,7 @@ fn compare(left: &Value, right: &Value) -> Option<Ordering> {
         (Value::Real(left), Value::Real(right)) => floats((*left).into(), (*right).into()),
         (Value::Double(left), Value::Double(right)) => floats(*left, *right),
         (Value::Numeric(.., one), Value::Numeric(.., other)) if one != other => None,
-        (Value::Interval(_) | Value::List(_) | Value::Other(_), _) => None,
+        (Value::Interval(_) | Value::List(_) | Value::Struct(_) | Value::Other(_), _) => None,
         _ => (std::mem::discriminant(left) == std::mem::discriminant(right))
             .then(|| left.compare(right, SortOptions::default())),
     }

@@ -1,14 +1,13 @@
 //! Reads the row of one key as values, in the way that [`keyed_rows`](super::keyed_rows) describes.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use alluvium_core::ids::PartitionNumber;
 use alluvium_core::routing::partition_of_hash;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_dataflow::maintainer::ends;
 use alluvium_dataflow::plan::DataflowPlan;
-use alluvium_formats::value::{Value, batch_of, is_plain, key_hash, row_of};
+use alluvium_formats::value::{Value, key_hash, row_of};
 use alluvium_sql::error::SqlError;
 use arrow::array::{Array, ArrayAccessor, AsArray, RecordBatch};
 use arrow::datatypes::{DataType, Int32Type, Int64Type};
@@ -82,7 +81,7 @@ impl Row {
 }
 
 impl CopiedRow {
-    /// Reads the copy. Returns `None` unless it is built for `plan`.
+    /// Reads the copy. Returns `None` unless it is built for `plan` and the row is plain.
     pub fn read(context: &Context, plan: &DataflowPlan, key: &Key) -> Option<CopiedRow> {
         let table = &plan.streams[0];
         let key_columns = &table.definition.partition_by;
@@ -93,18 +92,10 @@ impl CopiedRow {
         }
         let partition = key.partition(table);
         let width = table.definition.schema.own_columns().len() + POSITION_COLUMNS;
-        if schema.fields()[..width].iter().all(|field| is_plain(field.data_type())) {
-            let (row, applied) = read_copy(context, plan, partition, |copy, plan| {
-                copy.values(plan, &key.values, width)
-            })?;
-            return Some(CopiedRow { row: row.map(Row::with_position), applied });
-        }
-
-        // Only Arrow decodes structs and nested lists.
-        let key = batch_of(&Arc::new(schema.project(key_columns).ok()?), &[&key.values]).ok()?;
-        let (row, applied) =
-            read_copy(context, plan, partition, |copy, plan| copy.row(plan, key.columns()))?;
-        Some(CopiedRow { row: Row::at(table, &row, 0), applied })
+        let (row, applied) = read_copy(context, plan, partition, |copy, plan| {
+            copy.values(plan, &key.values, width)
+        })?;
+        Some(CopiedRow { row: row.map(Row::with_position), applied })
     }
 
     /// Returns true if the copy lacked only a few events of `frontier`.

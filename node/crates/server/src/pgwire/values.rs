@@ -7,10 +7,10 @@ use alluvium_formats::uuid::Uuid;
 use alluvium_formats::value::Value;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{
-    DataType, Date32Type, Decimal128Type, Decimal256Type, DecimalType, Field, Float16Type,
-    Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type, IntervalDayTimeType,
-    IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit, IntervalYearMonthType, SchemaRef,
-    UInt8Type, UInt16Type, UInt32Type, UInt64Type, i256,
+    DataType, Date32Type, Decimal128Type, Decimal256Type, DecimalType, Field, FieldRef,
+    Float16Type, Float32Type, Float64Type, Int8Type, Int16Type, Int32Type, Int64Type,
+    IntervalDayTimeType, IntervalMonthDayNano, IntervalMonthDayNanoType, IntervalUnit,
+    IntervalYearMonthType, SchemaRef, UInt8Type, UInt16Type, UInt32Type, UInt64Type, i256,
 };
 use arrow::record_batch::RecordBatch;
 use bytes::{BufMut, BytesMut};
@@ -81,7 +81,15 @@ impl Columns {
 
     /// Like [`Columns::row`].
     pub fn row_of_values(&self, row: &[Value], style: &Style, out: &mut Backend) {
-        self.put_row(row.iter().map(cell_of_value), style, out);
+        let cells = row.iter().zip(self.schema.fields()).map(|(value, field)| {
+            match (value, field.data_type()) {
+                (Value::List(_), DataType::List(item)) if item.data_type().is_nested() => {
+                    Some(Cell::PlainJson(value))
+                }
+                _ => cell_of_value(value),
+            }
+        });
+        self.put_row(cells, style, out);
     }
 
     fn put_row<'a>(
@@ -157,6 +165,7 @@ enum Cell<'a> {
     PlainList(&'a [Value]),
     /// A struct, or a list of lists or structs, as the only element of an array.
     Json(ArrayRef),
+    PlainJson(&'a Value),
     Other(String),
 }
 
@@ -180,6 +189,7 @@ fn cell_of_value(value: &Value) -> Option<Cell<'_>> {
         Value::TimestampTz(micros) => Cell::TimestampTz(*micros),
         Value::Interval(interval) => cell_of_interval(*interval),
         Value::List(items) => Cell::PlainList(items),
+        Value::Struct(_) => Cell::PlainJson(value),
         Value::Other(array) => cell(array, 0),
     })
 }
@@ -308,7 +318,7 @@ fn text(cell: &Cell<'_>, style: &Style, out: &mut BytesMut) {
         Cell::Numeric(digits) => out.put_slice(digits.as_bytes()),
         Cell::List(values) => put_list(cells(values), style, out),
         Cell::PlainList(values) => put_list(values.iter().map(cell_of_value), style, out),
-        Cell::Json(value) => out.put_slice(json(value, style).as_bytes()),
+        Cell::Json(_) | Cell::PlainJson(_) => out.put_slice(json(Some(cell), style).as_bytes()),
         Cell::Other(text) => out.put_slice(text.as_bytes()),
     }
 }
@@ -389,7 +399,7 @@ fn binary(cell: &Cell<'_>, oid: u32, style: &Style, out: &mut BytesMut) {
             let has_nulls = values.contains(&Value::Null);
             binary_list(values.iter().map(cell_of_value), item, has_nulls, style, out);
         }
-        Cell::Json(value) => out.put_slice(json(value, style).as_bytes()),
+        Cell::Json(_) | Cell::PlainJson(_) => out.put_slice(json(Some(cell), style).as_bytes()),
         Cell::Other(text) => out.put_slice(text.as_bytes()),
     }
 }
@@ -429,32 +439,29 @@ fn binary_list<'a>(
     }
 }
 
-/// Formats the only element of an array of structs or lists as JSON.
-fn json(value: &ArrayRef, style: &Style) -> String {
-    let Some(fields) = value.as_struct_opt() else { return json_list(&items(value, 0), style) };
-    let members = fields.fields().iter().zip(fields.columns()).map(|(field, column)| {
-        format!("{}:{}", quoted(field.name()), json_value(column.as_ref(), 0, style))
-    });
-    format!("{{{}}}", members.collect::<Vec<_>>().join(","))
-}
-
-fn json_list(values: &ArrayRef, style: &Style) -> String {
-    let items = (0..values.len()).map(|row| json_value(values.as_ref(), row, style));
-    format!("[{}]", items.collect::<Vec<_>>().join(","))
-}
-
-fn json_value(array: &dyn Array, row: usize, style: &Style) -> String {
-    if array.is_null(row) || *array.data_type() == DataType::Null {
-        return "null".into();
-    }
-    let cell = cell(array, row);
-    match &cell {
-        Cell::Json(value) => json(value, style),
-        Cell::List(values) => json_list(values, style),
+/// Formats a struct, a list or one of their members as JSON.
+fn json(cell: Option<&Cell<'_>>, style: &Style) -> String {
+    let Some(cell) = cell else { return "null".into() };
+    match cell {
+        Cell::Json(value) => match value.as_struct_opt() {
+            Some(members) => {
+                let cells = members.columns().iter().map(|column| nullable_cell(column, 0));
+                json_object(members.fields().iter().zip(cells), style)
+            }
+            None => json(Some(&Cell::List(items(value, 0))), style),
+        },
+        Cell::PlainJson(Value::Struct(members)) => {
+            json_object(members.iter().map(|(field, value)| (field, cell_of_value(value))), style)
+        }
+        Cell::PlainJson(list) => json(cell_of_value(list).as_ref(), style),
+        Cell::List(values) => {
+            json_list((0..values.len()).map(|row| nullable_cell(values, row)), style)
+        }
+        Cell::PlainList(values) => json_list(values.iter().map(cell_of_value), style),
         Cell::Bool(value) => value.to_string(),
-        Cell::Int(_) | Cell::UInt(_) | Cell::Numeric(_) => written(&cell, style),
-        Cell::Real(value) if value.is_finite() => written(&cell, style),
-        Cell::Double(value) if value.is_finite() => written(&cell, style),
+        Cell::Int(_) | Cell::UInt(_) | Cell::Numeric(_) => written(cell, style),
+        Cell::Real(value) if value.is_finite() => written(cell, style),
+        Cell::Double(value) if value.is_finite() => written(cell, style),
         Cell::Real(_)
         | Cell::Double(_)
         | Cell::Text(_)
@@ -464,9 +471,21 @@ fn json_value(array: &dyn Array, row: usize, style: &Style) -> String {
         | Cell::Timestamp(_)
         | Cell::TimestampTz(_)
         | Cell::Interval { .. }
-        | Cell::PlainList(_)
-        | Cell::Other(_) => quoted(&written(&cell, style)),
+        | Cell::Other(_) => quoted(&written(cell, style)),
     }
+}
+
+fn json_object<'a>(
+    members: impl Iterator<Item = (&'a FieldRef, Option<Cell<'a>>)>,
+    style: &Style,
+) -> String {
+    let members = members
+        .map(|(field, cell)| format!("{}:{}", quoted(field.name()), json(cell.as_ref(), style)));
+    format!("{{{}}}", Vec::from_iter(members).join(","))
+}
+
+fn json_list<'a>(cells: impl Iterator<Item = Option<Cell<'a>>>, style: &Style) -> String {
+    format!("[{}]", Vec::from_iter(cells.map(|cell| json(cell.as_ref(), style))).join(","))
 }
 
 fn written(cell: &Cell<'_>, style: &Style) -> String {
