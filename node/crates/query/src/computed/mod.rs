@@ -3,9 +3,11 @@
 //! An expression is planned like the one column of a query over the stream's other columns, in
 //! PostgreSQL's dialect and UTC. Its value therefore does not depend on who appends.
 //!
-//! `plain` applies the common expressions to one row without arrays, and `scalar` evaluates them.
+//! `plain` applies the expressions to one row without a batch. `row_expression` evaluates them for
+//! it, and `scalar` the common ones without any array.
 
 pub(crate) mod plain;
+pub(crate) mod row_expression;
 mod scalar;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +43,7 @@ use datafusion::physical_expr::PhysicalExpr;
 use futures::FutureExt;
 use parking_lot::Mutex;
 
-use self::scalar::Scalar;
+use self::row_expression::RowExpression;
 use crate::catalog::{Catalog, OneCatalog, Tables};
 use crate::sequences::{SessionSequences, functions};
 use crate::views::validation;
@@ -79,7 +81,7 @@ type CacheEntry = (Weak<Stream>, Arc<ComputedColumns>);
 struct Expression {
     code: Code,
     /// The same expression for one row of plain values, if it has that form.
-    scalar: Option<Scalar>,
+    for_row: Option<Arc<RowExpression>>,
     /// The name of a function whose result may differ between calls.
     varying_function: Option<String>,
     /// True if the result may also differ between the rows of one statement.
@@ -354,15 +356,14 @@ impl Expression {
             }
             Ok(TreeNodeRecursion::Continue)
         })?;
-        let mut scalar = None;
+        let for_row = RowExpression::new(&planned.state, planned.expr.clone(), &planned.input);
+        let for_row = for_row.map(Arc::new);
         let code = if is_per_batch {
             Code::PerBatch(Box::new(planned))
         } else {
-            let expr = planned.simplified(None)?;
-            scalar = Scalar::of(&expr, &planned.input);
-            Code::Fixed(planned.physical(expr)?)
+            Code::Fixed(planned.physical(planned.simplified(None)?)?)
         };
-        Ok(Expression { code, scalar, varying_function, is_volatile, reads })
+        Ok(Expression { code, for_row, varying_function, is_volatile, reads })
     }
 
     fn evaluate(

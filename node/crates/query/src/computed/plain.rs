@@ -11,15 +11,16 @@ use alluvium_core::sequence;
 use alluvium_core::stream::Stream;
 use alluvium_formats::columns::log_type;
 use alluvium_formats::rows;
+use alluvium_formats::uuid::Uuid;
+use alluvium_formats::value::Value;
 use alluvium_formats::value::rules::{canonicalize, has_canonical_form, is_complete};
-use alluvium_formats::value::{Value, is_plain};
 use arrow::datatypes::DataType;
 
-use super::scalar::Scalar;
+use super::row_expression::{RowExpression, Session};
 use super::{ComputedColumns, one_row};
 use crate::sequences::draw_queue::DrawQueue;
 
-/// A default that needs no evaluation of an expression.
+/// A default that needs no batch.
 #[derive(Debug)]
 pub(crate) enum PlainDefault {
     Constant(Value),
@@ -28,6 +29,16 @@ pub(crate) enum PlainDefault {
     RandomUuid,
     /// The next value of a sequence, with the argument of `nextval`.
     Next(String, DrawQueue),
+    Computed(ColumnExpression),
+}
+
+/// An expression whose result is stored in a column.
+#[derive(Debug)]
+pub(crate) struct ColumnExpression {
+    expression: Arc<RowExpression>,
+    column_type: ColumnType,
+    /// The column's type in the log.
+    data_type: DataType,
 }
 
 /// The rules for a row that has its defaults.
@@ -36,9 +47,8 @@ pub(crate) struct PlainRules {
     stream: Arc<Stream>,
     /// The columns whose values may not have their canonical form.
     unchecked: Vec<usize>,
-    /// Each generated column with its type in the log.
-    generated: Vec<(usize, DataType, Scalar)>,
-    checks: Vec<Scalar>,
+    generated: Vec<(usize, ColumnExpression)>,
+    checks: Vec<Arc<RowExpression>>,
 }
 
 impl ComputedColumns {
@@ -51,7 +61,7 @@ impl ComputedColumns {
             return Some(PlainDefault::Constant(Value::at(&value, 0)));
         }
         let is_call = |call: &str| text.eq_ignore_ascii_case(call);
-        match column.column_type {
+        let usual = match column.column_type {
             ColumnType::Timestamp | ColumnType::TimestampTz => {
                 (is_call("now()") || is_call("current_timestamp")).then_some(PlainDefault::Now)
             }
@@ -61,10 +71,19 @@ impl ComputedColumns {
                     .map(|name| PlainDefault::Next(name.to_owned(), DrawQueue::default()))
             }
             _ => None,
-        }
+        };
+        usual.or_else(|| self.column_expression(index, column).map(PlainDefault::Computed))
     }
 
-    /// Returns the rules of `stream`, unless one needs arrays. `is_given` tells the columns whose
+    /// Returns the expression of a column, unless an intake must read the texts within its result.
+    fn column_expression(&self, index: usize, column: &Column) -> Option<ColumnExpression> {
+        let expression = self.expressions.get(&index)?.for_row.clone()?;
+        let column_type = column.column_type.clone();
+        let data_type = log_type(&column_type);
+        (!data_type.is_nested()).then_some(ColumnExpression { expression, column_type, data_type })
+    }
+
+    /// Returns the rules of `stream`, unless one needs a batch. `is_given` tells the columns whose
     /// values do not come from a stored row.
     pub(crate) fn plain_rules(
         &self,
@@ -80,15 +99,8 @@ impl ComputedColumns {
         let mut unchecked = Vec::new();
         let mut generated = Vec::new();
         for (index, column) in schema.own_columns().iter().enumerate() {
-            let data_type = Some(log_type(&column.column_type)).filter(is_plain)?;
             if let Some(Computed::Generated(_)) = column.options.computed {
-                // An intake reads the texts of these columns again.
-                if has_canonical_form(column)
-                    || matches!(column.column_type, ColumnType::Uuid | ColumnType::List(_))
-                {
-                    return None;
-                }
-                generated.push((index, data_type, self.expressions.get(&index)?.scalar.clone()?));
+                generated.push((index, self.column_expression(index, column)?));
             } else if has_canonical_form(column) && is_given(index) {
                 unchecked.push(index);
             }
@@ -96,16 +108,34 @@ impl ComputedColumns {
 
         let constraints = schema.constraints().iter();
         let checks = constraints.filter(|check| matches!(check.kind, ConstraintKind::Check(_)));
-        let checks = checks.map(|check| self.conditions.get(&check.name)?.scalar.clone());
+        let checks = checks.map(|check| self.conditions.get(&check.name)?.for_row.clone());
         let checks = checks.collect::<Option<_>>()?;
         Some(PlainRules { stream: Arc::clone(stream), unchecked, generated, checks })
+    }
+}
+
+impl ColumnExpression {
+    /// Returns the result for a row, unless it fails or an intake must convert it.
+    pub(crate) fn evaluate(&self, row: &[Value], session: Session<'_>) -> Option<Value> {
+        let value = self.expression.evaluate(row, session)?;
+        let fits = match &value {
+            // Arrow does not check the precision of a decimal.
+            Value::Numeric(units, precision, _) => {
+                units.unsigned_abs() < 10_u128.pow((*precision).into())
+            }
+            Value::Text(text) if self.column_type == ColumnType::Uuid => {
+                Uuid::parse(text).is_some_and(|uuid| uuid.to_string() == *text)
+            }
+            _ => true,
+        };
+        (fits && value.has_type(&self.data_type)).then_some(value)
     }
 }
 
 impl PlainRules {
     /// Computes the generated columns of a row. Returns true if it can then be stored. Otherwise an
     /// intake gives the same result for the changed row as for the original.
-    pub(crate) fn complete(&self, row: &mut [Value]) -> bool {
+    pub(crate) fn complete(&self, row: &mut [Value], session: Session<'_>) -> bool {
         let schema = &self.stream.definition.schema;
         let columns = schema.columns();
         if !self.unchecked.iter().all(|index| canonicalize(&columns[*index], &mut row[*index])) {
@@ -113,15 +143,16 @@ impl PlainRules {
         }
 
         // No generated column reads another.
-        for (index, data_type, expression) in &self.generated {
-            match expression.evaluate(row) {
-                Some(value) if value.has_type(data_type) => row[*index] = value,
-                Some(_) | None => return false,
+        for (index, expression) in &self.generated {
+            let Some(mut value) = expression.evaluate(row, session) else { return false };
+            if !canonicalize(&columns[*index], &mut value) {
+                return false;
             }
+            row[*index] = value;
         }
 
-        let passes = |check: &Scalar| {
-            matches!(check.evaluate(row), Some(Value::Boolean(true) | Value::Null))
+        let passes = |check: &Arc<RowExpression>| {
+            matches!(check.evaluate(row, session), Some(Value::Boolean(true) | Value::Null))
         };
         is_complete(schema, row) && self.checks.iter().all(passes)
     }

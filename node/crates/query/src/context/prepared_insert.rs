@@ -9,6 +9,7 @@ use std::sync::Arc;
 use alluvium_core::meta::access::{RowCommand, RowsVisible};
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::{Frontier, Stream};
+use alluvium_core::time::Time;
 use alluvium_formats::columns;
 use alluvium_formats::value::{Value, array_of, row_bytes};
 use alluvium_sql::error::SqlError;
@@ -25,6 +26,7 @@ use super::point::cell::Cell;
 use super::point::rules::{RowRules, default_value};
 use super::{Context, QueryResult, staging};
 use crate::computed::plain::PlainDefault;
+use crate::computed::row_expression::RowExpression;
 use crate::output;
 
 /// An `INSERT` into a stream or table, for the parameter types that it was built with.
@@ -38,8 +40,17 @@ pub(crate) struct InsertTemplate {
     /// The defaults that the statement takes, if it has one row and they are all plain.
     defaults: Option<Vec<(usize, PlainDefault)>>,
     pub(crate) rules: RowRules,
-    /// True if no policy restricts the caller's new rows.
-    is_unrestricted: bool,
+    policy: Policy,
+}
+
+/// What the policies of a stream demand of the caller's new rows.
+#[derive(Debug)]
+enum Policy {
+    Unrestricted,
+    /// A condition on the row and the session.
+    Row(Box<RowExpression>),
+    /// A condition that needs a query.
+    Query,
 }
 
 impl Context {
@@ -70,11 +81,16 @@ impl Context {
             fields.push(Field::new(name, columns::log_type(&column_type), true));
             columns.push((column_type, cells));
         }
-        let visible = self.rights().new_rows(&stream.definition.name, RowCommand::Insert);
+        let policy = match self.rights().new_rows(&stream.definition.name, RowCommand::Insert) {
+            RowsVisible::All => Policy::Unrestricted,
+            allowed => self
+                .row_condition(&stream, &allowed)
+                .map_or(Policy::Query, |condition| Policy::Row(Box::new(condition))),
+        };
         Some(InsertTemplate {
             defaults: self.plain_defaults(&stream, &defaulted).filter(|_| rows.len() == 1),
             rules: RowRules::new(self, &stream, &|_| true)?,
-            is_unrestricted: visible == RowsVisible::All,
+            policy,
             schema: Arc::new(Schema::new(fields)),
             stream,
             defaulted,
@@ -90,16 +106,20 @@ impl Context {
     ) -> Option<Vec<(usize, PlainDefault)>> {
         let schema = &stream.definition.schema;
 
-        // A dead letter has the row as it was sent.
-        if schema.input().dead_letters.is_some() {
+        // A dead letter has the row as it was sent, so a bad row would draw a second time.
+        if schema.input().dead_letters.is_some() && defaulted.draws(schema.columns()) {
             return None;
         }
         let computed = self.computed.get(&self.base, stream).ok()?;
         let omitted = defaulted.omitted().map(|index| (index, &schema.columns()[index]));
-        omitted
+        let mut defaults = omitted
             .filter(|(_, column)| column.default_text().is_some())
             .map(|(index, column)| Some((index, computed.plain_default(index, column)?)))
-            .collect()
+            .collect::<Option<Vec<_>>>()?;
+
+        // Another default may fail, and leave the row to an intake that draws for it.
+        defaults.sort_by_key(|(_, default)| matches!(default, PlainDefault::Next(..)));
+        Some(defaults)
     }
 }
 
@@ -110,6 +130,20 @@ pub(crate) fn plain_values(query: &ast::Query) -> Option<Vec<&[Expr]>> {
     is_plain.then(|| values.rows.iter().map(|row| row.content.as_slice()).collect())
 }
 
+impl Policy {
+    /// Returns true if a row is certain to pass.
+    fn allows(&self, context: &Context, row: &[Value]) -> bool {
+        match self {
+            Policy::Unrestricted => true,
+            Policy::Row(condition) => {
+                let session = || context.for_policies().session_functions();
+                condition.evaluate(row, &session) == Some(Value::Boolean(true))
+            }
+            Policy::Query => false,
+        }
+    }
+}
+
 impl InsertTemplate {
     /// Appends the rows to a stream. Returns `None` if the statement must be planned.
     pub(crate) async fn append(
@@ -117,20 +151,22 @@ impl InsertTemplate {
         context: &Context,
         parameters: &[Parameter],
     ) -> Result<Option<QueryResult>, SqlError> {
-        let (rows, defaulted) = match self.row_with_defaults(context, parameters).await? {
-            Some(mut row) => {
-                if self.is_unrestricted
-                    && self.rules.try_apply(&mut row)
-                    && self.needs_no_warning(context, &row)?
-                {
-                    return self.append_row(context, row).await.map(Some);
-                }
-                (self.rules.batch(&row)?, &self.rules.generated)
-            }
-            None => {
-                let Some(rows) = self.rows(parameters) else { return Ok(None) };
-                (rows, &self.defaulted)
-            }
+        let mut row = self.row_with_defaults(context, parameters).await?;
+        if let Some(values) = &mut row
+            && self.rules.try_apply(context, values)
+            && self.policy.allows(context, values)
+            && self.needs_no_warning(context, values)?
+        {
+            return self.append_row(context, std::mem::take(values)).await.map(Some);
+        }
+
+        // A dead letter has the row as it was sent, without its defaults.
+        let has_dead_letters = self.stream.definition.schema.input().dead_letters.is_some();
+        let (rows, defaulted) = if let Some(row) = row.filter(|_| !has_dead_letters) {
+            (self.rules.batch(&row)?, &self.rules.generated)
+        } else {
+            let Some(rows) = self.rows(parameters) else { return Ok(None) };
+            (rows, &self.defaulted)
         };
         let mut appends = Appends::new(context, &self.stream, defaulted.clone());
         Box::pin(appends.append_all(output::ready(vec![rows]))).await?;
@@ -142,9 +178,15 @@ impl InsertTemplate {
     /// has expired. Outside a transaction, the ack has the warnings.
     fn needs_no_warning(&self, context: &Context, row: &[Value]) -> Result<bool, SqlError> {
         let definition = &self.stream.definition;
-        let may_expire = definition.event_time.is_some() && definition.retention.is_some();
+        let has_expired = || match (definition.event_time.map(|at| &row[at]), definition.retention)
+        {
+            (Some(&(Value::Timestamp(time) | Value::TimestampTz(time))), Some(retention)) => {
+                Time(time) < context.host.now().before(retention)
+            }
+            _ => false,
+        };
         Ok(context.transaction.is_none()
-            || !may_expire
+            || !has_expired()
                 && row_bytes(row) <= staging::bytes_max(context)
                 && staging::open(context)?.is_some())
     }

@@ -49,7 +49,7 @@ pub trait ForeignHost: Send + Sync {
         Err(without_connectors())
     }
 
-    /// Returns the time that new sources and sinks record.
+    /// Returns the node's time, which new sources and sinks record.
     fn now(&self) -> Time {
         Time(0)
     }

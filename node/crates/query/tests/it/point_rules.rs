@@ -25,7 +25,7 @@ const GIVEN: [(&str, ColumnType, &[&str]); 10] = [
 ];
 
 /// Further parts of a definition, which need no batch.
-const PLAIN: [&str; 20] = [
+const PLAIN: [&str; 36] = [
     "CHECK (n <> 13)",
     "CHECK (n BETWEEN 0 AND 10 OR big < 0)",
     "CHECK (small <= n AND NOT n > big)",
@@ -46,14 +46,28 @@ const PLAIN: [&str; 20] = [
     "g TEXT GENERATED ALWAYS AS (lower(label)) STORED",
     "g BOOLEAN GENERATED ALWAYS AS (n > 0 AND ratio < 1) STORED",
     "a INT DEFAULT 6 * 7, b JSONB DEFAULT '{\"y\":1, \"x\":2}', c DATE NOT NULL DEFAULT '2026-02-03'",
+    "CHECK (label LIKE 'n%')",
+    "CHECK (label ~ '^[a-z ]*$' OR doc ->> 'b' = '1')",
+    "CHECK (CASE WHEN small = 0 THEN true ELSE n / small < 3 END)",
+    "CHECK (coalesce(nullif(trim(label), ''), 'new') <> 'paid')",
+    "CHECK (span < INTERVAL '25 hours' OR abs(ratio) * 2 < 1)",
+    "CHECK (label <> current_user AND current_setting('app.tenant', true) IS NULL)",
+    "CHECK (now() + span > TIMESTAMPTZ '2020-01-01' AND current_date > DATE '2020-01-01')",
+    "g NUMERIC(4, 1) GENERATED ALWAYS AS (price / 3) STORED",
+    "g TEXT GENERATED ALWAYS AS (upper(label) || n) STORED",
+    "g REAL GENERATED ALWAYS AS (ratio * big) STORED",
+    "g JSONB GENERATED ALWAYS AS (doc -> 'a') STORED",
+    "g UUID GENERATED ALWAYS AS (CASE WHEN 0 < n THEN md5(label) WHEN n < 0 THEN label END) STORED",
+    "a TEXT DEFAULT current_user",
+    "a BOOLEAN DEFAULT now() > TIMESTAMPTZ '2020-01-01' AND random() < 2, b SERIAL",
+    "a STRUCT<n INT>",
+    "a STRUCT<n INT, tags TEXT[]> DEFAULT '{\"n\": 1, \"tags\": [\"a\", null]}'",
 ];
 
-/// Parts that only Arrow evaluates.
-const NOT_PLAIN: [&str; 4] = [
-    "CHECK (label LIKE 'n%')",
-    "g NUMERIC(6, 1) GENERATED ALWAYS AS (price / 3) STORED",
-    "a TEXT DEFAULT current_user",
-    "a STRUCT<n INT>",
+/// Parts that only an intake evaluates.
+const NOT_PLAIN: [&str; 2] = [
+    "g INT[] GENERATED ALWAYS AS (ARRAY[n, small]) STORED",
+    "CHECK (current_setting(label, true) IS NULL)",
 ];
 
 /// Returns a key, and a random value or null for each of [`GIVEN`].

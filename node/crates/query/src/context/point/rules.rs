@@ -47,13 +47,15 @@ impl RowRules {
     }
 
     /// Completes a row without a batch. Returns true if it can then be stored.
-    pub fn try_apply(&self, row: &mut [Value]) -> bool {
-        self.plain.as_ref().is_some_and(|rules| rules.complete(row))
+    pub fn try_apply(&self, context: &Context, row: &mut [Value]) -> bool {
+        self.plain
+            .as_ref()
+            .is_some_and(|rules| rules.complete(row, &|| context.session_functions()))
     }
 
     /// Returns the row as it is stored, or the error for a rule that it breaks.
     pub fn apply(&self, context: &Context, mut row: Vec<Value>) -> Result<Vec<Value>, SqlError> {
-        if self.try_apply(&mut row) {
+        if self.try_apply(context, &mut row) {
             return Ok(row);
         }
         self.apply_to_batch(context, &self.generated, self.batch(&row)?)
@@ -76,8 +78,8 @@ impl RowRules {
     }
 }
 
-/// Returns the value of a column's default. `now` is in microseconds. Returns `None` if a sequence
-/// has outgrown the column, for which the intake has the error.
+/// Returns the value of a column's default. `now` is in microseconds. Returns `None` if it fails or
+/// does not fit the column, for which the intake has the error.
 pub(crate) async fn default_value(
     context: &Context,
     column: &Column,
@@ -93,6 +95,7 @@ pub(crate) async fn default_value(
         PlainDefault::RandomUuid => {
             Some(Value::Text(Uuid::version_4(clock::random_wide()).to_string()))
         }
+        PlainDefault::Computed(default) => default.evaluate(&[], &|| context.session_functions()),
         PlainDefault::Next(sequence, queue) => {
             // The author of a default has had the right to draw from its sequence.
             let rights = Rights::new(Caller::Unrestricted, context.host.access());

@@ -22,12 +22,14 @@ use futures::future::BoxFuture;
 use super::condition::Condition;
 use crate::alter::mentions;
 use crate::catalog::Tables;
+use crate::computed::row_expression::RowExpression;
 use crate::context::partitioned::is_function_of_rows;
 use crate::context::{Context, Pinned, Planning, in_memory};
 use crate::foreign;
 use crate::host::Freshness;
 use crate::scan::table::{HiddenColumns, visible};
 use crate::views::ViewCompiler;
+use crate::views::fold::maintained_part::unqualified;
 
 /// The column that numbers the rows which a query tests. No table can have such a name.
 const NUMBER: &str = "row number";
@@ -84,6 +86,23 @@ impl Context {
             Some(table) => Ok(foreign::scan_schema(&table.columns)?),
             None => Ok(Arc::clone(&self.compiled_view(table)?.schema)),
         }
+    }
+
+    /// Compiles policies for single rows of a stream, in any session of the caller. Returns `None`
+    /// if they read other tables or the clock.
+    pub(crate) fn row_condition(
+        &self,
+        stream: &Stream,
+        allowed: &RowsVisible,
+    ) -> Option<RowExpression> {
+        let condition = self.condition(&stream.definition.name, allowed).ok();
+        let condition = condition.filter(|condition| condition.reads.is_empty())?;
+        let schema = nullable(own_columns(stream).fields());
+        let rows = in_memory(RecordBatch::new_empty(Arc::clone(&schema))).ok()?;
+        let planned = Box::pin(self.plan_condition(condition, rows, Tables::new()));
+        let (state, plan) = planned.now_or_never()?.ok()?;
+        let predicate = unqualified(row_wise_predicate(&plan)?.clone()).ok()?;
+        RowExpression::new(&state, predicate, &DFSchema::try_from(schema).ok()?)
     }
 }
 
