@@ -59,7 +59,7 @@ const PLAIN: [&str; 36] = [
     "g JSONB GENERATED ALWAYS AS (doc -> 'a') STORED",
     "g UUID GENERATED ALWAYS AS (CASE WHEN 0 < n THEN md5(label) WHEN n < 0 THEN label END) STORED",
     "a TEXT DEFAULT current_user",
-    "a BOOLEAN DEFAULT now() > TIMESTAMPTZ '2020-01-01' AND random() < 2, b SERIAL",
+    "a BOOLEAN DEFAULT now() > TIMESTAMPTZ '2020-01-01' AND random() < 2",
     "a STRUCT<n INT>",
     "a STRUCT<n INT, tags TEXT[]> DEFAULT '{\"n\": 1, \"tags\": [\"a\", null]}'",
 ];

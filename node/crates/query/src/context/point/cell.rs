@@ -48,7 +48,8 @@ impl Cell {
         column_type: &ColumnType,
         parameters: &[Parameter],
     ) -> Option<Value> {
-        if matches!(self, Cell::Now) {
+        // Equal documents can have different texts.
+        if matches!(self, Cell::Now) || column_type.is_json() {
             return None;
         }
         self.bind(column_type, parameters, 0).filter(|value| *value != Value::Null)
@@ -89,9 +90,11 @@ impl Cell {
 
 /// Returns true if a parameter's text has the same meaning in its own type and in the column's.
 fn fits(given: &ColumnType, column: &ColumnType) -> bool {
-    use ColumnType::{Bytes, Date, Interval, List, Numeric, Text, Time, Uuid};
+    use ColumnType::{Bytes, Date, Interval, Json, Jsonb, List, Numeric, Text, Time, Uuid};
     match (given, column) {
-        (Numeric { .. }, Numeric { .. }) | (Text, Uuid | Bytes | Date | Time | Interval) => true,
+        (Numeric { .. }, Numeric { .. })
+        | (Text, Uuid | Bytes | Date | Time | Interval)
+        | (Text | Json | Jsonb, Json | Jsonb) => true,
         (Text, List(item)) => **item == Text || is_integer(item),
         (List(given), List(item)) if **given != Text => fits(given, item),
         _ => given == column || is_integer(given) && is_integer(column),
