@@ -64,9 +64,9 @@ pub(super) async fn run(
     let outcome = outcome.await.unwrap_or_else(|_| {
         Err(SqlError::in_doubt("the commit was cut short; read the row to learn its outcome"))
     });
-    context.progress.set(match outcome {
-        Ok(Some(_)) => WriteState::Committed,
-        Ok(None) => WriteState::Unchanged,
+    context.progress.set(match &outcome {
+        Ok(Some(result)) if result.tag.changed_rows() != Some(0) => WriteState::Committed,
+        Ok(_) => WriteState::Unchanged,
         Err(_) => WriteState::Appended,
     });
     match outcome? {
