@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from functools import partial
 from time import sleep
 from uuid import UUID
 
@@ -17,6 +18,7 @@ import psycopg
 from federation import case
 from federation.servers import Node, until
 from partitions.case import metric
+from psycopg.types.json import Json, Jsonb
 from transactions.cluster import started
 
 ATTEMPTS = 15
@@ -115,6 +117,33 @@ SPELLINGS = {
     "counts": ["{1}", "{+1, 02}", '{" 1"}', "{1.5}", "{1e3}", "{}", "{,}", f"{{{2**63}}}"],
 }
 MEASURED = ["measures WHERE third", "sets WHERE id"]
+
+#: Columns that hold structs or lists of lists, each with a type and two values.
+NESTED = {
+    "pair": (
+        "STRUCT<label TEXT, day DATE, ratio FLOAT8, tags TEXT[]>",
+        """named_struct('label', '"b"', 'day', DATE '2026-02-03', 'ratio', 'NaN'::float8,
+            'tags', ARRAY['a', NULL])""",
+        "named_struct('label', NULL, 'day', NULL, 'ratio', NULL, 'tags', NULL)",
+    ),
+    "pairs": (
+        "STRUCT<n INT, part STRUCT<flag BOOLEAN>>[]",
+        "ARRAY[NULL, named_struct('n', 1, 'part', named_struct('flag', true))]",
+        "NULL",
+    ),
+    "grid": ("INT[][]", "ARRAY[ARRAY[1, NULL], ARRAY[2, 3]]", "'{}'"),
+}
+
+#: A fold of hopping windows, and one with sets of values.
+WINDOWS = [
+    """CREATE STREAM visits (at TIMESTAMP, id INT, page TEXT, ms FLOAT8)
+        WITH (partitions = 3, replicas = 1, event_time = 'at')""",
+    """CREATE MATERIALIZED VIEW hops WITH (retention = '3 hours') AS
+        SELECT hop(at, INTERVAL '10 minutes', INTERVAL '1 hour') AS start, id, count(*) AS n,
+            sum(ms) AS ms, count(DISTINCT page) AS pages FROM visits GROUP BY 1, 2""",
+    """CREATE MATERIALIZED VIEW sets AS SELECT id, count(DISTINCT page) AS pages,
+        sum(DISTINCT ms::int) AS ms FROM visits GROUP BY 1""",
+]
 
 #: The number of groups from which a ranking is stored.
 LARGE_FOLD = 20_000
@@ -259,7 +288,7 @@ class PointPlans(case.Case):
             if attempt:
                 sleep(attempt**2 / 100)
                 self.define(*undo)
-            with_plan |= {text for text, runs in statements if self.compare(text, runs, is_prepared)}
+            with_plan |= {it for it, runs in statements if self.compare(it, runs, is_prepared)}
             if all(text in with_plan for text, _ in statements):
                 break
         self.assertEqual(with_plan, {text for text, _ in statements if has_plan})
@@ -331,6 +360,26 @@ class PointPlans(case.Case):
             self.compare(*GROUP)
         self.check([GROUP], has_plan=False)
 
+    def check_windows(self):
+        self.sessions = self.connect("admin")
+        self.define(*WINDOWS)
+        load = """INSERT INTO visits SELECT TIMESTAMP '{}' + n * INTERVAL '1 second', n % 3,
+            'page ' || n % 4999, n::float8 / 8 FROM generate_series(0, 17999) AS s (n)"""
+        minutes = [-60, -50, 0, 5, 130, 240, 290, 300, 400]
+        runs = [(datetime(2026, 2, 3) + timedelta(minutes=it), 1) for it in minutes]
+        window = "SELECT * FROM hops WHERE start = %s AND id = %s"
+
+        # The second load moves the earlier windows past the retention.
+        for start in ("2026-02-03 00:00", "2026-02-03 02:00"):
+            self.define(load.format(start))
+            self.check([(window, runs), ("SELECT * FROM sets WHERE id = %s", KEYS)])
+
+            # A read of the whole view scans the panes that a lookup reads by their keys.
+            whole = {row[:2]: [row] for row in self.node.sql("TABLE fast.hops")}
+            found = [self.sessions[0].connection.execute(window, it).fetchall() for it in runs]
+            self.assertEqual(found, [whole.get(key, []) for key in runs])
+            self.assertTrue(any(found))
+
     def check_concurrent_upserts(self):
         def increment(node):
             with node.connect(options="-c search_path=fast") as session:
@@ -351,6 +400,7 @@ class PointPlans(case.Case):
         self.check_schema_changes()
         self.check_access()
         self.check_changes_of_a_fold()
+        self.check_windows()
         self.check_concurrent_upserts()
 
     def test_three_nodes(self):
@@ -366,6 +416,7 @@ class PointPlans(case.Case):
         self.sessions = self.connect("admin")
         self.check(TABLE)
         self.compare(*RANGES[0])
+        self.check_windows()
 
     def test_plain_values_of_each_type(self):
         statements = plain_statements(PLAIN | FURTHER)
@@ -402,6 +453,124 @@ class PointPlans(case.Case):
             for it in self.sessions
         ]
         self.assertEqual(*found)
+
+    def test_nested_values(self):
+        columns = ", ".join(f"{name} {column[0]}" for name, column in NESTED.items())
+        rows = [", ".join(column[place] for column in NESTED.values()) for place in (1, 2)]
+        self.start(
+            1,
+            OBJECTS[0],
+            f"CREATE TABLE nested (id INT PRIMARY KEY, n INT, {columns})",
+            f"INSERT INTO nested VALUES (1, 0, {rows[0]})",
+            f"INSERT INTO nested VALUES (2, 0, {rows[1]})",
+            "CREATE MATERIALIZED VIEW shown AS SELECT * FROM nested",
+        )
+        select = "SELECT * FROM nested WHERE id = %s"
+        statements = [
+            ("DELETE FROM nested WHERE id = %s RETURNING *", [(3,), (4,)]),
+            ("INSERT INTO nested (id, n) VALUES (%s, 0) RETURNING *", [(3,), (4,)]),
+            ("UPDATE nested SET n = n + 1 WHERE id = %s RETURNING *", [(1,), (2,), (3,)]),
+            (select, [*KEYS, (3,)]),
+            ("SELECT * FROM nested ORDER BY id LIMIT %s", [(2,), (9,)]),
+            ("SELECT * FROM shown WHERE id = %s", KEYS),
+        ]
+        for change in [
+            "ALTER TABLE nested ADD COLUMN tier STRUCT<n INT> DEFAULT '{\"n\": 3}'",
+            "ALTER TABLE nested RENAME COLUMN tier TO rank",
+            "ALTER TABLE nested DROP COLUMN rank",
+        ]:
+            self.check(statements)
+            with self.transaction():
+                self.check(statements[:4])
+            self.define(change)
+            self.compare(select, KEYS)
+            self.sessions = self.connect("admin")
+        self.check(statements)
+        self.compare("SELECT * FROM nested ORDER BY id", [()])
+
+    def test_policies_and_defaults_read_the_session_of_each_run(self):
+        """Sessions with different settings share a plan."""
+        self.start(
+            1,
+            OBJECTS[0],
+            """CREATE STREAM log (n INT, tenant TEXT, author TEXT DEFAULT current_user,
+                origin TEXT DEFAULT current_setting('app.tenant', true)) WITH (partitions = 1)""",
+            "GRANT INSERT ON log TO ann",
+            """CREATE POLICY own ON log FOR INSERT TO ann
+                WITH CHECK (tenant = current_setting('app.tenant', true) AND n < 10)""",
+        )
+        insert = "INSERT INTO log (n, tenant) VALUES (%s, %s)"
+        tenants = {tenant: self.connect("ann") for tenant in ("a", "b", None)}
+        for tenant in "ab":
+            for session in tenants[tenant]:
+                session.connection.execute(f"SET app.tenant = '{tenant}'")
+
+        def insert_as(tenant, *runs):
+            self.sessions = tenants[tenant]
+            return self.compare(insert, runs)
+
+        # A refusal ends the plan, so each case begins with a plan that the tenant a has built.
+        for tenant, row in itertools.product(tenants, [(1, "a"), (1, "b"), (10, "b"), (1, None)]):
+            until(lambda: insert_as("a", (1, "a")))
+            insert_as(tenant, row)
+        until(lambda: insert_as("a", (1, "a")) and insert_as("b", (1, "b")))
+        rows = "SELECT DISTINCT n, tenant, author, origin FROM fast.log ORDER BY tenant"
+        self.assertEqual(self.node.sql(rows), [(1, tenant, "ann", tenant) for tenant in "ab"])
+
+    def test_a_write_of_no_row_does_not_claim_a_commit(self):
+        self.start(1, OBJECTS[0], "INSERT INTO t (id, kind, a) VALUES (1, 'x', 1)")
+        statements = [
+            (f"UPDATE t SET a = a + 1 {BY_KEY} RETURNING *", [(99,)] * 3),
+            (f"DELETE FROM t {BY_KEY} RETURNING *", [(99,)] * 3),
+            (f"{INSERT} ON CONFLICT DO NOTHING RETURNING *", [(1, 1)] * 3),
+        ]
+        self.check(statements)
+
+        # The result no longer has the columns that were described to the client.
+        self.define("ALTER TABLE t ADD COLUMN tier INT")
+        for statement in statements:
+            self.compare(*statement)
+
+    def test_documents(self):
+        self.start(
+            1,
+            OBJECTS[0],
+            "CREATE TABLE docs (id INT PRIMARY KEY, raw JSON, doc JSONB)",
+            "CREATE STREAM log (id INT, raw JSON, doc JSONB) WITH (partitions = 1)",
+            "CREATE MATERIALIZED VIEW counts AS SELECT doc, count(*) AS n FROM docs GROUP BY doc",
+        )
+        texts = ['{"b":1,  "a":2.0}', "[]", " null", "{", '"a"', None]
+        for wrap in (str, partial(Json, dumps=str), partial(Jsonb, dumps=str)):
+            values = [text and wrap(text) for text in texts]
+            rows = [(number, value, value) for number, value in enumerate(values)]
+            statements = [
+                ("DELETE FROM docs WHERE id = %s", [row[:1] for row in rows]),
+                ("INSERT INTO docs VALUES (%s, %s, %s) RETURNING *", rows),
+                ("INSERT INTO log VALUES (%s, %s, %s)", rows),
+                ("UPDATE docs SET doc = %s WHERE id = %s", [(it, 1) for it in values[::-1]]),
+            ]
+            self.check(statements)
+            self.compare("SELECT n FROM counts WHERE doc = %s", [(it,) for it in values * 2])
+            for name in ("docs", "log"):
+                self.compare(f"SELECT id, raw::text, doc::text FROM {name} ORDER BY 1, 2, 3", [()])
+        self.check([(statements[-1][0], [(text, 1) for text in texts])], is_prepared=False)
+
+    def test_dead_letters_have_the_rows_as_they_were_sent(self):
+        columns = "n INT NOT NULL CHECK (n <> 13), doc JSONB, tier INT DEFAULT 3"
+        self.start(1, OBJECTS[0])
+        runs = [(1, '{"b":1,  "a":2}'), (13, '{"b":1,  "a":2}'), (2, "[]"), (None, "[]"), (3, "1")]
+        for name, further in [("plain", ""), ("drawn", ", id SERIAL")]:
+            for schema in ("fast", "slow"):
+                self.node.sql(f"""CREATE STREAM {schema}.{name} ({columns}{further})
+                    WITH (partitions = 1, dead_letters = '{schema}.{name}_bad')""")
+            insert = (f"INSERT INTO {name} (n, doc) VALUES (%s, %s)", runs * 2)
+            self.check([insert])
+            with self.transaction():
+                self.check([insert])
+            self.compare(f"SELECT * FROM {name} ORDER BY _offset", [()])
+            self.compare(f"SELECT row, reason FROM {name}_bad ORDER BY _offset", [()])
+            [(count,)] = self.node.sql(f"SELECT count(DISTINCT row) FROM fast.{name}_bad")
+            self.assertEqual(count, 2)
 
     def test_spellings_and_long_lists(self):
         columns = ", ".join(f"{name} {FURTHER[name][0]}" for name in SPELLINGS)
@@ -578,7 +747,10 @@ class PointPlans(case.Case):
         until(has_expired)
         self.assertEqual(self.node.sql("TABLE fast.counts"), counted)
 
-        self.check([lookup, (insert, [(2, datetime.now(UTC), b"", [])] * 3), lookup])
+        recent = (insert, [(2, datetime.now(UTC), b"", [])] * 3)
+        self.check([lookup, recent, lookup])
+        with self.transaction():
+            self.check([recent])
         self.compare("SELECT _offset, * FROM log ORDER BY _offset", [()])
         self.assertEqual(self.node.sql("SELECT DISTINCT id FROM fast.log"), [(2,)])
 
