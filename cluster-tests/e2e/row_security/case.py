@@ -43,11 +43,19 @@ class Case(case.Case):
         session = self.enterContext(self.node.connect(**login))
         rows = session.cursor().stream(f"SUBSCRIBE TO {name} FROM SNAPSHOT")
         self.addCleanup(rows.close)
-        self.at_deadline(session.cancel)
-        return (row[:-1] for row in rows)
 
-    def at_deadline(self, interrupt: Callable[[], None]) -> None:
+        def next_row() -> tuple[Any, ...] | None:
+            timer = self.at_deadline(session.cancel)
+            try:
+                return next(rows, None)
+            finally:
+                timer.cancel()
+
+        return (row[:-1] for row in iter(next_row, None))
+
+    def at_deadline(self, interrupt: Callable[[], None]) -> threading.Timer:
         """Ends the wait for a message that never comes."""
         timer = threading.Timer(WAIT_SECONDS, interrupt)
         timer.start()
         self.addCleanup(timer.cancel)
+        return timer
