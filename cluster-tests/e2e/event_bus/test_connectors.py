@@ -122,9 +122,9 @@ class Connectors:
                 SELECT n % 5 AS k, count(*) AS c FROM numbers GROUP BY 1;
             CREATE SOURCE numbers FROM SERVER bus TOPIC 'numbers' INTO numbers;
             CREATE SINK sums FROM sums INTO SERVER bus TOPIC 'sums' {self.killed_sink}""")
-        producer = Producer(
-            {**QUIET, "bootstrap.servers": self.servers, "enable.idempotence": True}
-        )
+        # The mock cluster returns one batch for each fetch, so small batches outrun a source.
+        settings = {"enable.idempotence": True, "linger.ms": 200}
+        producer = Producer({**QUIET, "bootstrap.servers": self.servers, **settings})
 
         def send():
             for n in itertools.islice(counter, 5):
