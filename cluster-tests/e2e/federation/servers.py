@@ -29,14 +29,26 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "alluvi
 PASSWORD = "it's-a-\\-password"
 STORE_KEY = base64.b64encode(b"a key that the test has made up").decode()
 
+#: The shortest and the longest pause between two attempts of a wait, in seconds.
+PAUSE_MIN, PAUSE_MAX = 0.05, 0.5
+
+
+def attempts(seconds: float) -> Iterator[None]:
+    """Yields at once, and then after each pause until the time is up.
+
+    The pauses grow with the wait, so that a long wait leaves the processor to other tests.
+    """
+    started = time.monotonic()
+    while time.monotonic() - started < seconds:
+        yield
+        time.sleep(min(max(PAUSE_MIN, (time.monotonic() - started) / 8), PAUSE_MAX))
+
 
 def once_available(request: Callable[[], Any], seconds: float = 60) -> Any:
     """Repeats a request while it fails, as it may after a kill. Returns its first result."""
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
+    for _ in attempts(seconds):
         with suppress(OSError, psycopg.Error):
             return request()
-        time.sleep(0.05)
     return request()
 
 
@@ -45,12 +57,10 @@ def until(probe: Callable[[], Any], seconds: float = 60) -> Any:
 
     This accepts wrong results meanwhile, so it is not for reading what was acknowledged.
     """
-    deadline = time.monotonic() + seconds
-    while time.monotonic() < deadline:
+    for _ in attempts(seconds):
         with suppress(AssertionError, OSError, psycopg.Error):
             if (outcome := probe()) is not False:
                 return outcome
-        time.sleep(0.05)
     outcome = probe()
     assert outcome is not False, f"not within {seconds} s"
     return outcome

@@ -15,7 +15,7 @@ use crate::scratch::Scratch;
 /// The load of a job that keeps one core busy.
 pub const CORE: usize = 100;
 
-/// The load of a job that mostly waits. A pool runs one for every two cores, beside its other jobs.
+/// The load of a job that mostly waits. A pool runs one for each core, beside its other jobs.
 pub const IDLE: usize = 0;
 
 /// The load of a further idle job, once no other job waits that could share the machine with it.
@@ -24,8 +24,8 @@ const SPARE_IDLE: usize = CORE / 2;
 /// The most cores that a pool fills. Beyond them, memory and the disk are the limit.
 const CORES_MAX: usize = 8;
 
-/// The interval at which running jobs are sampled.
-const POLL: Duration = Duration::from_millis(100);
+/// The interval at which running jobs are sampled. A sample reads every process in `/proc`.
+const POLL: Duration = Duration::from_millis(250);
 
 /// A test, or a script of tests.
 pub struct Job {
@@ -122,7 +122,7 @@ impl Pool {
         }
         let loads = running.iter().map(|other| other.job.load).chain([job.load]);
         let idle = loads.clone().filter(|&load| load == IDLE).count();
-        idle <= self.capacity / (2 * CORE) && loads.fold(0, usize::saturating_add) <= self.capacity
+        idle <= self.capacity / CORE && loads.fold(0, usize::saturating_add) <= self.capacity
     }
 
     fn has_spare_room(&self, running: &[RunningJob]) -> bool {
@@ -201,23 +201,25 @@ mod tests {
         let scripts = [
             (2 * CORE, "touch busy; until [ -e first ]; do sleep 0.1; done"),
             (usize::MAX, "test -e second"),
-            (IDLE, "until [ -e busy ]; do sleep 0.1; done; sleep 0.3; touch first"),
+            (IDLE, "until [ -e busy -a -e other ]; do sleep 0.1; done; sleep 0.3; touch first"),
+            (IDLE, "touch other; until [ -e first ]; do sleep 0.1; done"),
             (IDLE, "test -e first; sleep 0.6; touch second"),
         ];
         let report = run(&Scratch::new("idle")?, MINUTE, &scripts);
-        assert_eq!((report.failures, report.times.len()), (vec![], 4));
+        assert_eq!((report.failures, report.times.len()), (vec![], 5));
         Ok(())
     }
 
     #[test]
     fn idle_jobs_share_the_room_that_the_others_have_left() -> Result<()> {
         let scripts = [
-            (usize::MAX, "test -e a; test -e b"),
-            (IDLE, "touch a; until [ -e b ]; do sleep 0.1; done"),
-            (IDLE, "until [ -e a ]; do sleep 0.1; done; touch b"),
+            (usize::MAX, "test -e a; test -e b; test -e c"),
+            (IDLE, "touch a; until [ -e c ]; do sleep 0.1; done"),
+            (IDLE, "touch b; until [ -e c ]; do sleep 0.1; done"),
+            (IDLE, "until [ -e a -a -e b ]; do sleep 0.1; done; touch c"),
         ];
         let report = run(&Scratch::new("spare")?, MINUTE, &scripts);
-        assert_eq!((report.failures, report.times.len()), (vec![], 3));
+        assert_eq!((report.failures, report.times.len()), (vec![], 4));
         Ok(())
     }
 
