@@ -17,7 +17,7 @@ pub const PACKAGE: &str = "cluster-e2e";
 
 const USAGE: &str = "usage: cargo xtask test --e2e [--full] [--cores N] [NAME…]";
 
-/// The file that lists the tests that are heavy, idle, long, or must run alone.
+/// The file that lists the tests that are heavy, idle or long, or run alone or only with `--full`.
 const SCHEDULE: &str = "cluster-tests/e2e/schedule.toml";
 
 /// Loads in percent of a core. Two cores take four tests, or three if one or two are heavy.
@@ -31,7 +31,7 @@ const TIME_LIMIT: Duration = Duration::from_secs(16 * 60);
 /// The command-line options.
 #[derive(Clone, Default)]
 pub struct Options {
-    /// True if loops run at their full length.
+    /// True if all tests run, with their loops at full length.
     pub full: bool,
     pub cores: Option<usize>,
     /// Parts of the names of the tests to run. All tests run if there are none.
@@ -41,6 +41,7 @@ pub struct Options {
 /// The lists of [`SCHEDULE`]. Each entry is the start of a test's name.
 struct Schedule {
     alone: Vec<String>,
+    full: Vec<String>,
     heavy: Vec<String>,
     idle: Vec<String>,
     long: Vec<String>,
@@ -71,6 +72,9 @@ pub fn run(
     let schedule = Schedule::parse(&repository::read(root, SCHEDULE)?).context(SCHEDULE)?;
     schedule.apply(&mut jobs, &Times::read(root)?)?;
     options.select(&mut jobs)?;
+    for job in schedule.take_full(&mut jobs, options) {
+        report.skip(format!("only with --full: {}", job.name));
+    }
     if std::env::var_os("ALLUVIUM_BIN").is_none() {
         cargo::build(root, &["alluvium"])?;
     }
@@ -117,21 +121,28 @@ impl Schedule {
         };
         Ok(Schedule {
             alone: list("alone")?,
+            full: list("full")?,
             heavy: list("heavy")?,
             idle: list("idle")?,
             long: list("long")?,
         })
     }
 
+    /// Removes the jobs that run only with `--full` or by name, unless `options` ask for them.
+    fn take_full(&self, jobs: &mut Vec<Job>, options: &Options) -> Vec<Job> {
+        let is_default = !options.full && options.filters.is_empty();
+        jobs.extract_if(.., |job| is_default && is_in(&self.full, job)).collect()
+    }
+
     /// Sets the load of each job, and sorts the jobs into the order in which they start.
     fn apply(&self, jobs: &mut [Job], times: &Times) -> Result<()> {
         // A renamed test must not silently lose its entry.
-        for entry in self.alone.iter().chain(&self.heavy).chain(&self.idle).chain(&self.long) {
+        for entry in
+            [&self.alone, &self.full, &self.heavy, &self.idle, &self.long].into_iter().flatten()
+        {
             let is_used = jobs.iter().any(|job| job.name.starts_with(entry));
             ensure!(is_used, "{SCHEDULE}: {entry:?} matches no test; correct or remove it");
         }
-        let is_in =
-            |list: &[String], job: &Job| list.iter().any(|entry| job.name.starts_with(entry));
         for job in jobs.iter_mut() {
             if is_in(&self.alone, job) {
                 job.load = ALONE;
@@ -155,6 +166,11 @@ impl Schedule {
     }
 }
 
+/// Returns true if an entry of `list` is the start of the job's name.
+fn is_in(list: &[String], job: &Job) -> bool {
+    list.iter().any(|entry| job.name.starts_with(entry))
+}
+
 #[cfg(test)]
 mod tests {
     use std::process::Command;
@@ -173,8 +189,9 @@ mod tests {
 
     #[test]
     fn long_tests_start_first_and_those_that_run_alone_last() -> Result<()> {
-        let schedule =
-            Schedule::parse("alone = ['a::x']\nheavy = ['a::']\nidle = []\nlong = ['c']")?;
+        let schedule = Schedule::parse(
+            "alone = ['a::x']\nfull = []\nheavy = ['a::']\nidle = []\nlong = ['c']",
+        )?;
         let mut times = Times::default();
         times.insert("d", Usage { wall: Duration::from_secs(200), cpu: Duration::ZERO });
         let mut all = jobs(&["a::x", "a::y", "b", "c", "d"]);
@@ -184,6 +201,21 @@ mod tests {
             [("d", ORDINARY), ("c", ORDINARY), ("a::y", HEAVY), ("b", ORDINARY), ("a::x", ALONE)]
         );
         assert!(schedule.apply(&mut jobs(&["a::renamed", "c"]), &times).is_err());
+        Ok(())
+    }
+
+    #[test]
+    fn only_a_default_run_leaves_out_the_tests_of_a_full_one() -> Result<()> {
+        let schedule =
+            Schedule::parse("alone = []\nfull = ['b']\nheavy = []\nidle = []\nlong = []")?;
+        for (args, counts) in [(vec![], (2, 1)), (vec!["--full"], (3, 0)), (vec!["b"], (3, 0))] {
+            let options = Options::parse(&Vec::from_iter(args.into_iter().map(str::to_owned)))?;
+            let mut all = jobs(&["a", "b::x", "c"]);
+            let taken = schedule.take_full(&mut all, &options);
+            assert_eq!((all.len(), taken.len()), counts);
+            assert!(taken.iter().all(|job| job.name == "b::x"));
+        }
+        assert!(schedule.apply(&mut jobs(&["renamed"]), &Times::default()).is_err());
         Ok(())
     }
 
