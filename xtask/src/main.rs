@@ -37,7 +37,7 @@ Usage: cargo xtask COMMAND
   demo [EXAMPLE] [--keep]         Load real data into three nodes, query it, kill nodes and compare
   demo APPLICATION [--rounds N]   Feed retail, fitness, logs, bus or cost, and open its live page
   test [--light | --full] [--from STEP | --only STEP] [--keep-going]
-                                  Run all checks and tests, as CI does
+                                  Run the checks and tests of CI
                                     --light: only the steps that need no RocksDB or DataFusion
                                     --full:  also the long chaos, fuzz and deployment runs
   test --e2e [--full] [--cores N] [NAME…]

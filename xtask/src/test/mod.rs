@@ -1,4 +1,4 @@
-//! `cargo xtask test`: runs every check and test, the cheap ones first.
+//! `cargo xtask test`: runs the checks and tests, the cheap ones first.
 //!
 //! The run stops at the first step that fails, unless `--keep-going` is given. If `CI` is set, it
 //! also fails at the end if a test was skipped that `.ci/allowed-skips` does not list. [`steps`]
