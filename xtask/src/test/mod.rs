@@ -170,10 +170,10 @@ fn print_summary(rows: &[Row], elapsed: Duration) {
     for skip in rows.iter().flat_map(|row| &row.report.skips) {
         println!("skipped: {skip}");
     }
-    for failure in rows.iter().flat_map(|row| &row.report.failures) {
-        println!("{failure}\n");
-    }
+    let failures = || rows.iter().flat_map(|row| &row.report.failures);
+    failures().for_each(|failure| println!("{failure}\n"));
     println!("{total}");
+    failures().for_each(|failure| println!("{}", report::cause(failure)));
 }
 
 fn record_times(root: &Path, rows: &[Row]) -> Result<()> {

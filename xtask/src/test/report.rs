@@ -28,6 +28,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most lines that are shown from each end of a failed test's output.
 const EXCERPT_LINES: usize = 80;
 
+/// The most lines of a failure's [`cause`], and the most characters of each.
+const CAUSE_LINES: usize = 4;
+const CAUSE_COLUMNS: usize = 300;
+
 /// Numbers of tests by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
@@ -149,6 +153,25 @@ fn excerpt(title: &str, output: &str) -> String {
         lines.splice(EXCERPT_LINES..lines.len() - EXCERPT_LINES, ["[…]"]);
     }
     format!("---- {title} ----\n{}", lines.join("\n"))
+}
+
+/// Returns the few lines of an excerpt that say what has failed, as one line.
+pub fn cause(excerpt: &str) -> String {
+    let lines = Vec::from_iter(excerpt.lines().map(str::trim));
+    let is_python_error = |line: &str| {
+        let name = line.split(':').next().unwrap_or_default();
+        !name.contains(' ') && (name.ends_with("Error") || name.contains(".errors."))
+    };
+    let telling = lines.iter().enumerate().skip(1).filter(|(at, line)| {
+        line.starts_with("FAIL: ")
+            || line.starts_with("ERROR: ")
+            || (line.starts_with("File \"") && line.contains(", in test_"))
+            || is_python_error(line)
+            || [lines[at - 1], line].iter().any(|line| line.contains(" panicked at "))
+    });
+    let shown = lines.iter().take(1).chain(telling.map(|(_, line)| line).take(CAUSE_LINES));
+    let shown = shown.map(|line| String::from_iter(line.chars().take(CAUSE_COLUMNS)));
+    Vec::from_iter(shown).join(" | ")
 }
 
 /// A parser for the output of one script, or of one test binary that runs with `--show-output`.
@@ -304,6 +327,22 @@ mod tests {
         let text = excerpt("a", &format!("first\n{}last", "line\n".repeat(1_000)));
         assert!(text.starts_with("---- a ----\nfirst\n") && text.ends_with("\nlast"), "{text}");
         assert_eq!(text.lines().count(), 2 * EXCERPT_LINES + 2);
+    }
+
+    #[test]
+    fn a_cause_has_the_test_and_its_error() {
+        let python = "..F\nFAIL: test_a (m.A)\nTraceback:\n  File \"m.py\", line 7, in test_a\n    \
+             wait()\nAssertionError: 1 != 2\n\nRan 3 tests";
+        assert_eq!(
+            cause(&excerpt("a", python)),
+            "---- a ---- | FAIL: test_a (m.A) | File \"m.py\", line 7, in test_a | \
+             AssertionError: 1 != 2"
+        );
+        let rust = "seed 7\nthread 'b' panicked at b.rs:2:\nlost a row\nnote: more";
+        assert_eq!(
+            cause(&excerpt("b", rust)),
+            "---- b ---- | thread 'b' panicked at b.rs:2: | lost a row"
+        );
     }
 
     #[test]
