@@ -275,10 +275,12 @@ class Logs(unittest.TestCase):
             self.sql(f"UPDATE items SET shelf = '{turn}' WHERE item % 10 <> 0")
         follower.catch_up()
 
+        # The follower needs a snapshot only when the log starts beyond its frontier.
+        offsets = "SELECT sum({}_offset) FROM system.partitions WHERE stream = 'items'"
+        reached = self.sql(offsets.format("end"))
         self.sql("UPDATE items SET shelf = 'last'")
         self.sql("ALTER TABLE items SET (history = '1 second')")
-        trimmed = "SELECT min(start_offset) > 0 FROM system.partitions WHERE stream = 'items'"
-        until(lambda: self.sql(trimmed) == [(True,)])
+        until(lambda: reached < self.sql(offsets.format("start")))
         self.sql("ALTER TABLE items SET (history = '1 hour')")
         follower.catch_up(snapshots=2)
         self.sql("DELETE FROM items WHERE item = 4")
