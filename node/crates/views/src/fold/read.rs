@@ -245,7 +245,8 @@ impl ViewState {
         let any_key =
             range.start.is_empty() && range.end.is_none() && cutoff.is_none() && filter.is_empty();
         let (codec, mut buffer, mut found) = (&self.layout.codec, Vec::new(), Vec::new());
-        for (number, slot) in (0..).zip(&self.resident.slots) {
+        for number in self.slots_around(range) {
+            let slot = &self.resident.slots[number as usize];
             if slot.status == SlotStatus::Gone || slot.changed_at == 0 {
                 continue;
             }
@@ -261,6 +262,18 @@ impl ViewState {
             found.push(number);
         }
         Ok(found)
+    }
+
+    /// Returns slots in ascending order, among which are those of all resident groups in `range`.
+    fn slots_around(&self, range: &KeyRange) -> impl Iterator<Item = u32> {
+        // Only sessions have an index by key.
+        let index = self.sessions.index.as_ref().filter(|_| !range.start.is_empty());
+        let indexed = index.into_iter().flat_map(|index| index.range(range.start.clone()..));
+        let indexed = indexed.take_while(|(key, _)| range.contains(key));
+        let mut indexed = Vec::from_iter(indexed.map(|(_, slot)| *slot));
+        indexed.sort_unstable();
+        let unindexed = if index.is_some() { 0 } else { self.resident.slots.len() };
+        indexed.into_iter().chain((0..).take(unindexed))
     }
 
     fn is_visible(&self, number: u32, key: &[u8]) -> bool {
