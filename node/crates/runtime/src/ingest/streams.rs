@@ -185,18 +185,22 @@ impl Streams {
         self.catalog.load_full()
     }
 
-    /// Replaces the served streams. Only the supervisor calls this.
-    pub fn publish(&self, stored: BTreeMap<String, Arc<ServedStream>>) {
+    /// Replaces the served streams. Only the supervisor calls this. If it only repeats its last
+    /// call, the catalog keeps its address.
+    pub fn publish(&self, stored: BTreeMap<String, Arc<ServedStream>>, is_repeated: bool) {
         let handles = stored.values().flat_map(|stream| &stream.partitions);
         let partitions = handles.map(|partition| (partition.group, partition.clone())).collect();
         let mut served = stored.clone();
         served.retain(|name, _| !DroppedStream::is_key(name));
-        let catalog = served.iter().map(|(name, it)| (name.clone(), it.stream.clone())).collect();
+        let catalog: BTreeMap<_, _> =
+            served.iter().map(|(name, it)| (name.clone(), it.stream.clone())).collect();
         self.by_id.store(Arc::new(served.values().map(|it| (it.stream.id, it.clone())).collect()));
         self.partitions.store(Arc::new(partitions));
         self.stored.store(Arc::new(stored));
         self.served.store(Arc::new(served));
-        self.catalog.store(Arc::new(catalog));
+        if !is_repeated || *self.catalog() != catalog {
+            self.catalog.store(Arc::new(catalog));
+        }
         self.stored.load().values().for_each(ServedStream::announce);
     }
 }

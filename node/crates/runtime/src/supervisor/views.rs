@@ -107,7 +107,7 @@ pub(super) async fn stop(gone: impl Iterator<Item = &Addr<ViewActor>>) {
 
 impl Supervisor {
     /// Serves exactly these views. Their streams must already be served.
-    pub(super) fn serve_views(&mut self, entries: &[ViewEntry]) {
+    pub(super) fn serve_views(&mut self, entries: &[ViewEntry], is_repeated: bool) {
         let catalog: ViewCatalog = Arc::new(
             entries.iter().map(|e| (e.current.definition.name.clone(), e.clone())).collect(),
         );
@@ -125,7 +125,7 @@ impl Supervisor {
             let next = entry.next.as_ref().map(|view| self.generation(view, &catalog));
             served.insert(name, ServedEntry { current, next, entry: entry.clone() });
         }
-        self.views.served.publish(served, self.streams.catalog());
+        self.views.served.publish(served, self.streams.catalog(), is_repeated);
     }
 
     fn resume(&self, entry: &ServedEntry) {

@@ -98,12 +98,21 @@ impl Views {
         self.published.subscribe()
     }
 
-    /// Replaces the served views. Only the supervisor calls this.
-    pub fn publish(&self, served: BTreeMap<String, ServedEntry>, streams: StreamCatalog) {
+    /// Replaces the served views. Only the supervisor calls this. If it only repeats its last call,
+    /// the catalog keeps its address.
+    pub fn publish(
+        &self,
+        served: BTreeMap<String, ServedEntry>,
+        streams: StreamCatalog,
+        is_repeated: bool,
+    ) {
+        let catalog: ViewCatalog = Arc::new(
+            served.iter().map(|(name, entry)| (name.clone(), entry.entry.clone())).collect(),
+        );
         let catalog =
-            served.iter().map(|(name, entry)| (name.clone(), entry.entry.clone())).collect();
+            Some(self.catalog()).filter(|old| is_repeated && *old == catalog).unwrap_or(catalog);
         self.served.store(Arc::new(served));
-        self.catalogs.store(Arc::new((streams, Arc::new(catalog))));
+        self.catalogs.store(Arc::new((streams, catalog)));
         self.published.send_replace(());
     }
 }
