@@ -1,28 +1,19 @@
-"""Point plans give what the planner gives, and a counter shows which of the two has run.
-
-Two schemas get the same statements. The session of one has `alluvium.plan_cache` off.
-"""
+"""Point plans give what the planner gives, and a counter shows which of the two has run."""
 
 import itertools
 import random
-import re
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from functools import partial
-from time import sleep
 from uuid import UUID
 
-import psycopg
-from federation import case
-from federation.servers import Node, until
-from partitions.case import metric
+from federation.servers import until
 from psycopg.types.json import Json, Jsonb
-from transactions.cluster import started
 
-ATTEMPTS = 15
-PASSWORD = "a long password"
+from .twins import Twins
+
 TOKEN = "00000000-0000-0000-0000-00000000000"
 OBJECTS = [
     """CREATE TABLE t (note TEXT, id INT, kind TEXT, a INT NOT NULL CHECK (a <> 13),
@@ -210,90 +201,7 @@ def plain_statements(columns):
     ]
 
 
-class Session:
-    def __init__(self, connection, schema):
-        self.connection = connection
-        self.schema = schema
-        self.notices = []
-        connection.add_notice_handler(lambda notice: self.notices.append(notice.message_primary))
-
-    def outcome(self, text, values, is_prepared):
-        """Returns all that the client learns from a statement, without the name of the schema."""
-        self.notices.clear()
-        cursor = (psycopg.Cursor if is_prepared else psycopg.ClientCursor)(self.connection)
-        try:
-            cursor.execute(text, values, prepare=is_prepared)
-            columns = [(column.name, column.type_code) for column in cursor.description or []]
-            found = [cursor.statusmessage, columns, cursor.fetchall() if columns else None]
-        except psycopg.Error as error:
-            found = [error.sqlstate, error.diag.message_primary]
-        return re.sub(rf"\b{self.schema}\b", "", repr([*found, self.notices]))
-
-
-class PointPlans(case.Case):
-    def start(self, count, *objects, flags=()):
-        secret = self.directory() / "password"
-        secret.write_text(PASSWORD)
-        flags = [*flags, "--auth=required", f"--admin-password-file={secret}"]
-        nodes = [Node(*flags, user="admin", password=PASSWORD) for _ in range(count)]
-        self.nodes = self.enterContext(started(nodes))
-        self.node = nodes[-1]
-        self.node.sql(
-            f"CREATE SCHEMA fast; CREATE SCHEMA slow; CREATE USER ann PASSWORD '{PASSWORD}'"
-        )
-        self.sessions = self.connect("admin")
-        self.define(*objects)
-
-    def connect(self, user):
-        sessions = []
-        for schema, caches in [("fast", "on"), ("slow", "off")]:
-            options = f"-c search_path={schema} -c alluvium.plan_cache={caches}"
-            connection = self.enterContext(self.node.connect(user=user, options=options))
-            sessions.append(Session(connection, schema))
-        return sessions
-
-    def define(self, *statements):
-        """Runs statements in other sessions, so that the driver keeps what it has prepared."""
-        for schema, statement in itertools.product(["fast", "slow"], statements):
-            self.node.sql(statement, options=f"-c search_path={schema}")
-
-    @contextmanager
-    def transaction(self):
-        with ExitStack() as stack:
-            for session in self.sessions:
-                stack.enter_context(session.connection.transaction())
-            yield
-
-    def count(self):
-        return metric(self.node, "point_statements_total")
-
-    def compare(self, text, runs, is_prepared=True):
-        """Returns the number of runs that a point plan has completed."""
-        fast, slow = self.sessions
-        before = self.count()
-        expected = [slow.outcome(text, values, is_prepared) for values in runs]
-        self.assertEqual(self.count(), before, text)
-        for values, planned in zip(runs, expected, strict=True):
-            self.assertEqual(fast.outcome(text, values, is_prepared), planned, (text, values))
-        return self.count() - before
-
-    def check(self, statements, is_prepared=True, has_plan=True, undo=()):
-        """Compares statements, and repeats all of them until each has run from a point plan.
-
-        A plan expires with any change of the catalog, and an index may still be incomplete. An
-        insert can be repeated only after a deletion among the statements or in `undo`.
-        """
-        with_plan = set()
-        for attempt in range(ATTEMPTS if has_plan else 1):
-            if attempt:
-                sleep(attempt**2 / 100)
-                self.define(*undo)
-            with_plan |= {it for it, runs in statements if self.compare(it, runs, is_prepared)}
-            if all(text in with_plan for text, _ in statements):
-                break
-        self.assertEqual(with_plan, {text for text, _ in statements if has_plan})
-        self.compare("SELECT * FROM t ORDER BY kind, id", [()], is_prepared=False)
-
+class PointPlans(Twins):
     def check_statements(self):
         # These rows make a range that is too long for a point plan.
         self.define("""INSERT INTO t (id, kind, a)
@@ -335,7 +243,7 @@ class PointPlans(case.Case):
         self.define(
             *(f"CREATE POLICY odd ON {name} TO ann USING (id % 2 = 1)" for name in ("t", "flow"))
         )
-        self.check(statements, has_plan=False)
+        self.check(statements)
         self.define("DROP POLICY odd ON t", "DROP POLICY odd ON flow")
         self.check(statements)
         self.define(
@@ -509,7 +417,7 @@ class PointPlans(case.Case):
             self.sessions = tenants[tenant]
             return self.compare(insert, runs)
 
-        # A refusal ends the plan, so each case begins with a plan that the tenant a has built.
+        # Each case begins with a plan that the tenant a has built.
         for tenant, row in itertools.product(tenants, [(1, "a"), (1, "b"), (10, "b"), (1, None)]):
             until(lambda: insert_as("a", (1, "a")))
             insert_as(tenant, row)
@@ -559,7 +467,11 @@ class PointPlans(case.Case):
         columns = "n INT NOT NULL CHECK (n <> 13), doc JSONB, tier INT DEFAULT 3"
         self.start(1, OBJECTS[0])
         runs = [(1, '{"b":1,  "a":2}'), (13, '{"b":1,  "a":2}'), (2, "[]"), (None, "[]"), (3, "1")]
-        for name, further in [("plain", ""), ("drawn", ", id SERIAL")]:
+        for name, further in [
+            ("plain", ""),
+            ("drawn", ", id SERIAL"),
+            ("checked", ", id SERIAL CHECK (id <> 3)"),
+        ]:
             for schema in ("fast", "slow"):
                 self.node.sql(f"""CREATE STREAM {schema}.{name} ({columns}{further})
                     WITH (partitions = 1, dead_letters = '{schema}.{name}_bad')""")
@@ -570,7 +482,7 @@ class PointPlans(case.Case):
             self.compare(f"SELECT * FROM {name} ORDER BY _offset", [()])
             self.compare(f"SELECT row, reason FROM {name}_bad ORDER BY _offset", [()])
             [(count,)] = self.node.sql(f"SELECT count(DISTINCT row) FROM fast.{name}_bad")
-            self.assertEqual(count, 2)
+            self.assertEqual(count, 3 if name == "checked" else 2)
 
     def test_spellings_and_long_lists(self):
         columns = ", ".join(f"{name} {FURTHER[name][0]}" for name in SPELLINGS)
@@ -809,7 +721,8 @@ class PointPlans(case.Case):
         self.sessions = self.connect("ann")
         self.check(RANKINGS[:3])
         self.define("CREATE POLICY odd ON totals TO ann USING (id % 2 = 1)")
-        self.check(RANKINGS[:2], has_plan=False)
+        for ranking in RANKINGS[:2]:
+            self.compare(*ranking)
 
     def test_a_plan_follows_its_session(self):
         self.start(1, OBJECTS[0], OBJECTS[2])

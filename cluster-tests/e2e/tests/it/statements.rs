@@ -27,6 +27,11 @@ async fn point_plans_agree_with_the_planner() -> Result<()> {
 }
 
 #[tokio::test]
+async fn point_plans_obey_row_policies() -> Result<()> {
+    run(&["unittest", "statements.test_point_policies"]).await
+}
+
+#[tokio::test]
 async fn writes_by_key_commit_in_groups() -> Result<()> {
     run(&["unittest", "statements.test_group_commit"]).await
 }

@@ -80,7 +80,14 @@ impl ComputedColumns {
         let expression = self.expressions.get(&index)?.for_row.clone()?;
         let column_type = column.column_type.clone();
         let data_type = log_type(&column_type);
-        (!data_type.is_nested()).then_some(ColumnExpression { expression, column_type, data_type })
+        let is_plain = !data_type.is_nested() || is_verbatim(&column_type);
+        is_plain.then_some(ColumnExpression { expression, column_type, data_type })
+    }
+
+    /// Returns true if a generated column or a constraint reads the column at `index`.
+    pub(crate) fn reads(&self, index: usize) -> bool {
+        let mut all = self.expressions.values().chain(self.conditions.values());
+        all.any(|expression| expression.reads.contains(&index))
     }
 
     /// Returns the rules of `stream`, unless one needs a batch. `is_given` tells the columns whose
@@ -111,6 +118,19 @@ impl ComputedColumns {
         let checks = checks.map(|check| self.conditions.get(&check.name)?.for_row.clone());
         let checks = checks.collect::<Option<_>>()?;
         Some(PlainRules { stream: Arc::clone(stream), unchecked, generated, checks })
+    }
+}
+
+/// Returns true if an intake neither checks nor changes any part of a value that has this type.
+fn is_verbatim(column_type: &ColumnType) -> bool {
+    match column_type {
+        ColumnType::List(item) => is_verbatim(item),
+        ColumnType::Json
+        | ColumnType::Jsonb
+        | ColumnType::Uuid
+        | ColumnType::Numeric { .. }
+        | ColumnType::Struct(_) => false,
+        _ => true,
     }
 }
 

@@ -10,10 +10,9 @@ use std::sync::{Arc, LazyLock};
 
 use alluvium_dialect::SessionFunctions;
 use alluvium_formats::value::{Value, array_of};
-use alluvium_sql::settings::UTC;
 use alluvium_sql::tree::Tree;
 use arrow::array::RecordBatch;
-use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema};
+use arrow::datatypes::{DataType, Field, FieldRef, Fields, Schema, TimeUnit};
 use chrono::Utc;
 use datafusion::common::metadata::FieldMetadata;
 use datafusion::common::tree_node::Transformed;
@@ -35,7 +34,7 @@ use super::scalar::Scalar;
 use crate::sequences::functions::NEXTVAL;
 
 /// The functions whose result is the present time in UTC, cast to their type.
-const CLOCKS: [&str; 2] = ["now", "current_date"];
+const CLOCKS: [&str; 4] = ["now", "localtimestamp", "current_date", "current_time"];
 
 /// Returns the functions of the session for which an expression is evaluated.
 pub(crate) type Session<'a> = &'a dyn Fn() -> SessionFunctions;
@@ -72,7 +71,7 @@ impl RowExpression {
             }
             let args = call.args.iter().map(|arg| simplified(arg.clone(), input));
             let args = args.collect::<Result<Vec<_>>>()?;
-            let is_known = SessionFunctions::is_call(&part) || CLOCKS.contains(&call.name());
+            let is_known = SessionFunctions::is_call(&part) || is_clock(&part);
             if !is_known || args.iter().any(|arg| arg.as_literal().is_none()) {
                 return internal_err!("{}() needs a statement", call.name());
             }
@@ -86,7 +85,7 @@ impl RowExpression {
         let expr = simplified(replaced, &columns).ok()?;
 
         Some(RowExpression {
-            translated: Scalar::of(&expr, &columns).filter(|_| calls.is_empty()),
+            translated: Scalar::of(&expr, &columns),
             physical: state.create_physical_expr(expr, &columns).ok()?,
             fields: columns.fields().clone(),
             calls,
@@ -96,7 +95,14 @@ impl RowExpression {
 
     /// Returns the result for a row, or `None` after an error.
     pub fn evaluate(&self, row: &[Value], session: Session<'_>) -> Option<Value> {
-        let translated = self.translated.as_ref().and_then(|scalar| scalar.evaluate(row));
+        let width = self.fields.len() - self.calls.len();
+        let column = |index: usize| match index.checked_sub(width) {
+            Some(call) => {
+                value_of(self.call(&self.calls[call], &self.fields[index], session).ok()?)
+            }
+            None => row.get(index).cloned(),
+        };
+        let translated = self.translated.as_ref().and_then(|scalar| scalar.evaluate(&column));
         translated.or_else(|| self.evaluate_constant(row, session).ok())
     }
 
@@ -135,8 +141,12 @@ impl RowExpression {
     ) -> Result<ScalarValue> {
         if CLOCKS.contains(&call.name()) {
             let now = Some(Utc::now().timestamp_micros());
-            return ScalarValue::TimestampMicrosecond(now, Some(UTC.into()))
-                .cast_to(result.data_type());
+            return match result.data_type() {
+                DataType::Timestamp(TimeUnit::Microsecond, zone) => {
+                    Ok(ScalarValue::TimestampMicrosecond(now, zone.clone()))
+                }
+                other => ScalarValue::TimestampMicrosecond(now, None).cast_to(other),
+            };
         }
         let Expr::ScalarFunction(bound) = session().bind(Expr::ScalarFunction(call.clone()))?.data
         else {
@@ -155,6 +165,20 @@ impl RowExpression {
             ColumnarValue::Array(values) => ScalarValue::try_from_array(&values, 0),
         }
     }
+}
+
+/// Returns true if an expression is a call of one of the [`CLOCKS`].
+pub(crate) fn is_clock(expr: &Expr) -> bool {
+    matches!(expr, Expr::ScalarFunction(call) if CLOCKS.contains(&call.name()))
+}
+
+/// The inverse of [`literal_of`].
+fn value_of(literal: ScalarValue) -> Option<Value> {
+    Some(match literal {
+        ScalarValue::Utf8(Some(text)) | ScalarValue::Utf8View(Some(text)) => Value::Text(text),
+        ScalarValue::TimestampMicrosecond(Some(time), Some(_)) => Value::TimestampTz(time),
+        other => Value::at(&other.to_array().ok()?, 0),
+    })
 }
 
 /// Converts a value. The usual types need no array on the way.

@@ -70,10 +70,10 @@ impl Scalar {
         Translator { input, depth: 0 }.scalar(expr)
     }
 
-    /// Returns the result for a row, or `None` if Arrow must compute it.
-    pub fn evaluate(&self, row: &[Value]) -> Option<Value> {
+    /// Returns the result, or `None` if Arrow must compute it. `row` gives the value of a column.
+    pub fn evaluate(&self, row: &dyn Fn(usize) -> Option<Value>) -> Option<Value> {
         match self {
-            Scalar::Column(column) => row.get(*column).cloned(),
+            Scalar::Column(column) => row(*column),
             Scalar::Constant(value) => Some(value.clone()),
             Scalar::Unary(operator, operand) => operator.apply(operand.evaluate(row)?),
             Scalar::Binary(operator, operands) => {

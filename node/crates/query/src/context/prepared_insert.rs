@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use alluvium_core::meta::access::{RowCommand, RowsVisible};
+use alluvium_core::meta::access::RowCommand;
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::time::Time;
 use alluvium_formats::columns;
-use alluvium_formats::value::{Value, array_of, row_bytes};
+use alluvium_formats::value::{Value, array_of, row_bytes, row_of};
 use alluvium_sql::error::SqlError;
 use alluvium_sql::names::folded_parts;
 use alluvium_sql::parser::parameters::Parameter;
@@ -23,10 +23,10 @@ use datafusion::sql::sqlparser::ast::{self, Expr, SetExpr};
 use super::appends::Appends;
 use super::insert_columns::Defaulted;
 use super::point::cell::Cell;
+use super::point::policy::Policy;
 use super::point::rules::{RowRules, default_value};
 use super::{Context, QueryResult, staging};
 use crate::computed::plain::PlainDefault;
-use crate::computed::row_expression::RowExpression;
 use crate::output;
 
 /// An `INSERT` into a stream or table, for the parameter types that it was built with.
@@ -40,17 +40,8 @@ pub(crate) struct InsertTemplate {
     /// The defaults that the statement takes, if it has one row and they are all plain.
     defaults: Option<Vec<(usize, PlainDefault)>>,
     pub(crate) rules: RowRules,
+    /// What the policies demand of the caller's new rows.
     policy: Policy,
-}
-
-/// What the policies of a stream demand of the caller's new rows.
-#[derive(Debug)]
-enum Policy {
-    Unrestricted,
-    /// A condition on the row and the session.
-    Row(Box<RowExpression>),
-    /// A condition that needs a query.
-    Query,
 }
 
 impl Context {
@@ -81,16 +72,11 @@ impl Context {
             fields.push(Field::new(name, columns::log_type(&column_type), true));
             columns.push((column_type, cells));
         }
-        let policy = match self.rights().new_rows(&stream.definition.name, RowCommand::Insert) {
-            RowsVisible::All => Policy::Unrestricted,
-            allowed => self
-                .row_condition(&stream, &allowed)
-                .map_or(Policy::Query, |condition| Policy::Row(Box::new(condition))),
-        };
+        let allowed = self.rights().new_rows(&stream.definition.name, RowCommand::Insert);
         Some(InsertTemplate {
             defaults: self.plain_defaults(&stream, &defaulted).filter(|_| rows.len() == 1),
             rules: RowRules::new(self, &stream, &|_| true)?,
-            policy,
+            policy: Policy::of_stream(self, &stream, &allowed),
             schema: Arc::new(Schema::new(fields)),
             stream,
             defaulted,
@@ -105,12 +91,14 @@ impl Context {
         defaulted: &Defaulted,
     ) -> Option<Vec<(usize, PlainDefault)>> {
         let schema = &stream.definition.schema;
+        let computed = self.computed.get(&self.base, stream).ok()?;
 
-        // A dead letter has the row as it was sent, so a bad row would draw a second time.
-        if schema.input().dead_letters.is_some() && defaulted.draws(schema.columns()) {
+        // With dead letters, the rules apply before the draw, so none may read its value.
+        let is_drawn_and_read =
+            |index: usize| schema.columns()[index].draws() && computed.reads(index);
+        if schema.input().dead_letters.is_some() && defaulted.omitted().any(is_drawn_and_read) {
             return None;
         }
-        let computed = self.computed.get(&self.base, stream).ok()?;
         let omitted = defaulted.omitted().map(|index| (index, &schema.columns()[index]));
         let mut defaults = omitted
             .filter(|(_, column)| column.default_text().is_some())
@@ -130,20 +118,6 @@ pub(crate) fn plain_values(query: &ast::Query) -> Option<Vec<&[Expr]>> {
     is_plain.then(|| values.rows.iter().map(|row| row.content.as_slice()).collect())
 }
 
-impl Policy {
-    /// Returns true if a row is certain to pass.
-    fn allows(&self, context: &Context, row: &[Value]) -> bool {
-        match self {
-            Policy::Unrestricted => true,
-            Policy::Row(condition) => {
-                let session = || context.for_policies().session_functions();
-                condition.evaluate(row, &session) == Some(Value::Boolean(true))
-            }
-            Policy::Query => false,
-        }
-    }
-}
-
 impl InsertTemplate {
     /// Appends the rows to a stream. Returns `None` if the statement must be planned.
     pub(crate) async fn append(
@@ -154,15 +128,16 @@ impl InsertTemplate {
         let mut row = self.row_with_defaults(context, parameters).await?;
         if let Some(values) = &mut row
             && self.rules.try_apply(context, values)
-            && self.policy.allows(context, values)
+            && self.policy.test(context, Some(values)).await == Some(true)
             && self.needs_no_warning(context, values)?
         {
             return self.append_row(context, std::mem::take(values)).await.map(Some);
         }
 
-        // A dead letter has the row as it was sent, without its defaults.
-        let has_dead_letters = self.stream.definition.schema.input().dead_letters.is_some();
-        let (rows, defaulted) = if let Some(row) = row.filter(|_| !has_dead_letters) {
+        // A dead letter has the row as it was sent, without its defaults. A row that has drawn from
+        // a sequence is known to become none.
+        let may_be_set_aside = self.has_dead_letters() && !self.draws();
+        let (rows, defaulted) = if let Some(row) = row.filter(|_| !may_be_set_aside) {
             (self.rules.batch(&row)?, &self.rules.generated)
         } else {
             let Some(rows) = self.rows(parameters) else { return Ok(None) };
@@ -209,8 +184,8 @@ impl InsertTemplate {
         Ok(QueryResult { notices, ..QueryResult::inserted(1, as_of) })
     }
 
-    /// Returns the only row of the statement with its defaults, unless one of them is not plain or
-    /// a value is unusual.
+    /// Returns the only row of the statement with its defaults, unless one of them is not plain, a
+    /// value is unusual, or the row may become a dead letter after a draw.
     pub(crate) async fn row_with_defaults(
         &self,
         context: &Context,
@@ -222,13 +197,53 @@ impl InsertTemplate {
         let cells = self.columns[..own.len()].iter();
         let row = cells.map(|(column_type, cells)| cells[0].bind(column_type, parameters, now));
         let Some(mut row) = row.collect::<Option<Vec<_>>>() else { return Ok(None) };
-        for (index, default) in defaults {
+        let mut needs_trial = self.has_dead_letters();
+        for (place, (index, default)) in defaults.iter().enumerate() {
+            // An intake builds a dead letter from the row as it was sent, and would draw again. So
+            // the rules are tried before the first draw, with any value in the remaining columns.
+            if matches!(default, PlainDefault::Next(..)) && std::mem::take(&mut needs_trial) {
+                for (drawn, _) in &defaults[place..] {
+                    row[*drawn] = Value::BigInt(0);
+                }
+                if !self.rules.try_apply(context, &mut row) {
+                    return Ok(None);
+                }
+            }
             let Some(value) = default_value(context, &own[*index], default, now).await? else {
                 return Ok(None);
             };
             row[*index] = value;
         }
         Ok(Some(row))
+    }
+
+    /// Checks the only row of the statement against the policies of its table.
+    pub(crate) async fn check_row(&self, context: &Context, row: &[Value]) -> Result<(), SqlError> {
+        if self.policy.test(context, Some(row)).await == Some(true) {
+            return Ok(());
+        }
+        let rows = self.rules.batch(row)?;
+        Box::pin(context.check_new_rows(&self.stream, RowCommand::Insert, &rows)).await
+    }
+
+    /// Like [`InsertTemplate::check_row`], for the events of several rows.
+    pub(crate) async fn check_rows(
+        &self,
+        context: &Context,
+        events: &RecordBatch,
+    ) -> Result<(), SqlError> {
+        let width = self.stream.definition.schema.own_columns().len();
+        let passes = |row: usize| {
+            self.policy.try_test(context.into(), Some(&row_of(events, row, width))) == Some(true)
+        };
+        if self.policy.is_unrestricted() || (0..events.num_rows()).all(passes) {
+            return Ok(());
+        }
+        Box::pin(context.check_new_rows(&self.stream, RowCommand::Insert, events)).await
+    }
+
+    fn has_dead_letters(&self) -> bool {
+        self.stream.definition.schema.input().dead_letters.is_some()
     }
 
     pub(crate) fn has_one_row(&self) -> bool {

@@ -178,7 +178,7 @@ async fn plan_and_run(
     else {
         let result = run.await?;
         if let Some(candidate) = candidate {
-            candidate.prepare(context, &result);
+            Box::pin(candidate.prepare(context, result.tag, &result.schema)).await;
         }
         return Ok(result);
     };

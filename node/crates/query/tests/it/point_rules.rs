@@ -25,7 +25,7 @@ const GIVEN: [(&str, ColumnType, &[&str]); 10] = [
 ];
 
 /// Further parts of a definition, which need no batch.
-const PLAIN: [&str; 36] = [
+const PLAIN: [&str; 39] = [
     "CHECK (n <> 13)",
     "CHECK (n BETWEEN 0 AND 10 OR big < 0)",
     "CHECK (small <= n AND NOT n > big)",
@@ -60,13 +60,16 @@ const PLAIN: [&str; 36] = [
     "g UUID GENERATED ALWAYS AS (CASE WHEN 0 < n THEN md5(label) WHEN n < 0 THEN label END) STORED",
     "a TEXT DEFAULT current_user",
     "a BOOLEAN DEFAULT now() > TIMESTAMPTZ '2020-01-01' AND random() < 2",
+    "CHECK (localtimestamp > TIMESTAMP '2020-01-01' AND current_time >= TIME '00:00')",
+    "g INT[] GENERATED ALWAYS AS (ARRAY[n, small]) STORED",
+    "g TEXT[] GENERATED ALWAYS AS (string_to_array(label, ' ')) STORED",
     "a STRUCT<n INT>",
     "a STRUCT<n INT, tags TEXT[]> DEFAULT '{\"n\": 1, \"tags\": [\"a\", null]}'",
 ];
 
 /// Parts that only an intake evaluates.
 const NOT_PLAIN: [&str; 2] = [
-    "g INT[] GENERATED ALWAYS AS (ARRAY[n, small]) STORED",
+    "g NUMERIC(6, 2)[] GENERATED ALWAYS AS (ARRAY[price]) STORED",
     "CHECK (current_setting(label, true) IS NULL)",
 ];
 

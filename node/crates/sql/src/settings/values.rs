@@ -70,6 +70,11 @@ impl SettingValues {
         }
     }
 
+    /// Returns the name and the value of each setting that was set, ordered by name.
+    pub fn changed(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.changed.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
     /// Returns the value of a setting that is in [`table::SETTINGS`].
     #[must_use]
     pub fn known(&self, name: &str) -> &str {

@@ -5,13 +5,16 @@
 //!
 //! `table` recognizes the statements that name a whole primary key, and `range` the queries of a
 //! short range of stored rows, which `range_read` reads. A lookup in a fold keeps its cached plan,
-//! which `group_read` runs for a whole key. `cell` reads constants and parameters, and `rules`
-//! completes and checks the row of a write. [`crate::statements::point`] runs them all.
+//! which `group_read` runs for a whole key, and `restricted_group` under a row policy. `cell` reads
+//! constants and parameters, `rules` completes and checks the row of a write, and `policy` tests
+//! rows against the caller's policies. [`crate::statements::point`] runs them all.
 
 pub(crate) mod cell;
 mod group_read;
+pub(crate) mod policy;
 pub(crate) mod range;
 mod range_read;
+pub(crate) mod restricted_group;
 pub(crate) mod rules;
 mod syntax;
 pub(crate) mod table;
@@ -28,6 +31,7 @@ use arrow::datatypes::SchemaRef;
 use parking_lot::Mutex;
 
 use self::range::RangeTemplate;
+use self::restricted_group::RestrictedGroup;
 use self::syntax::PlainQuery;
 use self::table::{Action, TableTemplate};
 use super::Context;
@@ -41,6 +45,8 @@ pub(crate) enum PointPlan {
     Range(Box<RangeTemplate>),
     /// A lookup in a fold.
     Groups(Arc<CachedPlan>),
+    /// A lookup in a fold that has a row policy.
+    RestrictedGroup(Box<RestrictedGroup>),
     /// An `INSERT` into a stream.
     Append(Box<InsertTemplate>),
     /// The statement has no point plan.
@@ -85,8 +91,21 @@ pub struct Execution<'a> {
 }
 
 impl PointPlan {
-    /// Returns the plan of a statement whose result had `schema`, if it has one.
-    pub fn of(context: &Context, query: &CacheableQuery, schema: &SchemaRef) -> Option<PointPlan> {
+    /// Returns the plan of a statement whose result had `schema`.
+    pub async fn of(context: &Context, query: &CacheableQuery, schema: &SchemaRef) -> PointPlan {
+        if let Some(plan) = PointPlan::recognize(context, query, schema) {
+            return plan;
+        }
+        let group = RestrictedGroup::of(context, query, schema).await;
+        group.map_or(PointPlan::General, |group| PointPlan::RestrictedGroup(Box::new(group)))
+    }
+
+    /// Returns the plan of a statement, unless it has none or needs another query to be planned.
+    fn recognize(
+        context: &Context,
+        query: &CacheableQuery,
+        schema: &SchemaRef,
+    ) -> Option<PointPlan> {
         if let Some(cached) = context.cached_lookup(query).filter(|cached| cached.is_final()) {
             return Some(PointPlan::Groups(cached));
         }
@@ -124,6 +143,7 @@ impl PointPlan {
             PointPlan::Table(template) => template.returned.as_ref().map(Vec::len),
             PointPlan::Range(template) => Some(template.returned.len()),
             PointPlan::Groups(cached) => Some(cached.plan.schema().fields().len()),
+            PointPlan::RestrictedGroup(group) => Some(group.returned.len()),
             PointPlan::Append(_) | PointPlan::General => None,
         }
     }
@@ -139,7 +159,7 @@ impl PreparedPlan {
     pub(crate) fn is_read(&self) -> bool {
         self.0.lock().as_ref().is_some_and(|kept| match kept.plan.as_ref() {
             PointPlan::Table(template) => matches!(template.action, Action::Select(..)),
-            PointPlan::Range(_) | PointPlan::Groups(_) => true,
+            PointPlan::Range(_) | PointPlan::Groups(_) | PointPlan::RestrictedGroup(_) => true,
             PointPlan::Append(_) | PointPlan::General => false,
         })
     }

@@ -16,6 +16,7 @@ use arrow::datatypes::{DataType, Field, SchemaRef};
 use datafusion::sql::sqlparser::ast::Expr;
 
 use super::cell::{Cell, is_integer};
+use super::policy::Policy;
 use super::syntax::{ColumnNames, Limit, PlainQuery};
 use crate::context::Context;
 use crate::context::stored::{ReadStored, StoredRows};
@@ -41,6 +42,10 @@ pub(crate) struct RangeTemplate {
     pub(super) rows_max: usize,
     /// The stored columns that the query selects.
     pub(super) returned: Vec<usize>,
+    /// The stored column of each of the relation's.
+    pub(super) columns: Vec<usize>,
+    /// What the policies demand of a row with the relation's columns.
+    pub(super) policy: Policy,
     /// The number of stored columns that the relation uses, if all have plain values.
     pub(super) plain_width: Option<usize>,
     /// The schema that the planner has given the result.
@@ -71,9 +76,6 @@ impl RangeTemplate {
         parameters: &[Parameter],
         schema: &SchemaRef,
     ) -> Option<RangeTemplate> {
-        if !context.rights().sees_all(&query.relation) {
-            return None;
-        }
         let Storage { relation, stored, first } = Storage::of(context, &query.relation)?;
 
         // A view may have few rows by its definition, as a top 10 does.
@@ -139,6 +141,7 @@ impl RangeTemplate {
             return None;
         }
         Some(RangeTemplate {
+            policy: policy_of(context, &query.relation, &names, is_plain)?,
             relation,
             stored_as: stored.rows.view.id,
             order,
@@ -147,10 +150,31 @@ impl RangeTemplate {
             limit: Limit::of(query, parameters)?,
             rows_max: first.map_or(usize::MAX, |first| first.count),
             returned: selected.iter().map(|column| columns[*column]).collect(),
+            columns,
             plain_width: is_plain.then_some(width),
             schema: Arc::clone(schema),
         })
     }
+}
+
+/// Returns the policy for reading a relation with these columns, unless it cannot test its rows.
+fn policy_of(
+    context: &Context,
+    relation: &str,
+    names: &ColumnNames,
+    is_plain: bool,
+) -> Option<Policy> {
+    let rights = context.rights();
+    if rights.sees_all(relation) {
+        return Some(Policy::default());
+    }
+    let columns = context.policy_columns(relation).ok()?;
+    let has_names = columns.fields().iter().map(|field| field.name()).eq(&names.0);
+    if !rights.sees(relation) || !is_plain || !has_names {
+        return None;
+    }
+    let policy = Policy::of_columns(context, relation, &columns, &rights.rows(relation));
+    policy.is_immediate().then_some(policy)
 }
 
 /// The place of a relation's rows.

@@ -17,6 +17,7 @@ use arrow::compute::cast;
 use futures::FutureExt;
 
 use super::ValueRows;
+use super::policy::Reader;
 use super::range::{RangeTemplate, Relation, Sorting};
 use crate::context::companions::input_notices;
 use crate::context::plan_cache::CatalogVersion;
@@ -64,7 +65,9 @@ impl RangeTemplate {
         }
 
         let Some(reading) = self.reading(context, &table, snapshot?) else { return Ok(None) };
-        let Some(result) = self.result(&table, &reading, range, limit) else { return Ok(None) };
+        let Some(result) = self.result(context.into(), &table, &reading, range, limit) else {
+            return Ok(None);
+        };
         let frontiers = table.plan.streams.iter().map(|stream| {
             (stream.definition.name.clone(), reading.progress.frontiers[&stream.id].clone())
         });
@@ -77,7 +80,12 @@ impl RangeTemplate {
 
     /// Like [`RangeTemplate::run`], outside a transaction and only if that needs no wait. The
     /// caller must check afterwards that the catalog is unchanged.
-    pub fn try_values(&self, context: &Context, parameters: &[Parameter]) -> Option<ValueRows> {
+    pub fn try_values(
+        &self,
+        context: &Context,
+        reader: Reader<'_>,
+        parameters: &[Parameter],
+    ) -> Option<ValueRows> {
         let table = self.plain_width.and_then(|_| self.local_rows(context))?;
         let streams = &table.plan.streams;
         let cuts = streams.iter().map(|stream| Some((stream.id, context.host.local_cut(stream)?)));
@@ -86,7 +94,7 @@ impl RangeTemplate {
         await_deletions(context, &table).now_or_never()?.ok()?;
         let reading = self.reading(context, &table, snapshot)?;
         let range = self.range(&table, parameters)?;
-        let rows = self.values(&table, &reading, range, self.limit.bind(parameters)?)?;
+        let rows = self.values(reader, &table, &reading, range, self.limit.bind(parameters)?)?;
 
         let mut notices = notices(context, &table, &reading);
         let names = BTreeSet::from_iter(streams.iter().map(|it| it.definition.name.as_str()));
@@ -161,18 +169,28 @@ impl RangeTemplate {
     /// Returns the result, unless it is large or has a value that is not plain.
     fn values(
         &self,
+        reader: Reader<'_>,
         table: &RowsTable,
         reading: &Reading,
         range: KeyRange,
         limit: usize,
     ) -> Option<Vec<Vec<Value>>> {
-        let output = table.plan.order(self.order);
         let wanted = if matches!(self.sorting, Sorting::AtRead(_)) { usize::MAX } else { limit };
-        let limits = self.limits(wanted);
-        let encoded = output.collect_encoded(reading.entries.as_deref()?, &[range], limits);
-        let encoded = encoded.ok().filter(|rows| rows.len() <= ROWS_MAX)?;
-        let decode = |row| row_format::decode(output.encoded_columns(), row, self.plain_width?);
-        let mut rows = encoded.iter().map(Vec::as_slice).map(decode).collect::<Option<Vec<_>>>()?;
+        let read = |wanted: usize| {
+            let stored = self.first_rows(table, reading, range.clone(), wanted)?;
+            Some((stored.len(), self.visible(reader, stored)?))
+        };
+        let (mut stored_count, mut rows) = read(wanted)?;
+
+        // Hidden rows do not count towards the limit.
+        if stored_count == wanted && rows.len() < wanted {
+            (stored_count, rows) = read(usize::MAX)?;
+        }
+
+        // A range that goes on beyond the rows that were read must have had all that are wanted.
+        if ROWS_MAX < stored_count && (ROWS_MAX < wanted || rows.len() < wanted) {
+            return None;
+        }
 
         if let Sorting::AtRead(keys) = &self.sorting {
             rows.sort_by(|one, other| {
@@ -180,22 +198,56 @@ impl RangeTemplate {
                     keys.iter().map(|&(at, options)| one[at].compare(&other[at], options));
                 each.find(|order| order.is_ne()).unwrap_or(Ordering::Equal)
             });
-            rows.truncate(limit);
         }
+        rows.truncate(limit);
         let returned = |row: &Vec<Value>| self.returned.iter().map(|at| row[*at].clone()).collect();
         Some(rows.iter().map(returned).collect())
+    }
+
+    /// Returns the first stored rows of a range, unless they are large or not plain.
+    fn first_rows(
+        &self,
+        table: &RowsTable,
+        reading: &Reading,
+        range: KeyRange,
+        wanted: usize,
+    ) -> Option<Vec<Vec<Value>>> {
+        let output = table.plan.order(self.order);
+        let limits = self.limits(wanted);
+        let encoded = output.collect_encoded(reading.entries.as_deref()?, &[range], limits).ok()?;
+        let decode = |row| row_format::decode(output.encoded_columns(), row, self.plain_width?);
+        encoded.iter().map(Vec::as_slice).map(decode).collect()
+    }
+
+    /// Returns those of some stored rows that the policies show, unless one has no verdict.
+    fn visible(&self, reader: Reader<'_>, stored: Vec<Vec<Value>>) -> Option<Vec<Vec<Value>>> {
+        if self.policy.is_unrestricted() {
+            return Some(stored);
+        }
+        if stored.is_empty() {
+            self.policy.try_test(reader, None)?;
+        }
+        let mut rows = Vec::with_capacity(stored.len());
+        for row in stored {
+            let tested = Vec::from_iter(self.columns.iter().map(|at| row[*at].clone()));
+            if self.policy.try_test(reader, Some(&tested))? {
+                rows.push(row);
+            }
+        }
+        Some(rows)
     }
 
     /// Returns the result, unless it is large.
     fn result(
         &self,
+        reader: Reader<'_>,
         table: &RowsTable,
         reading: &Reading,
         range: KeyRange,
         limit: usize,
     ) -> Option<QueryResult> {
         if self.plain_width.is_some() {
-            let rows = self.values(table, reading, range.clone(), limit)?;
+            let rows = self.values(reader, table, reading, range.clone(), limit)?;
             if are_plain_rows(&rows, &self.schema) {
                 return Some(QueryResult::of_values(
                     &self.schema,
@@ -205,7 +257,7 @@ impl RangeTemplate {
                 ));
             }
         }
-        if matches!(self.sorting, Sorting::AtRead(_)) {
+        if matches!(self.sorting, Sorting::AtRead(_)) || !self.policy.is_unrestricted() {
             return None;
         }
         let limits = self.limits(limit);

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use alluvium_core::meta::access::{RowCommand, RowsVisible};
+use alluvium_core::meta::access::RowCommand;
 use alluvium_core::meta::split_table_name;
 use alluvium_core::schema::Column;
 use alluvium_core::schema::constraint::Constraint;
@@ -20,6 +20,7 @@ use datafusion::sql::sqlparser::ast::{
 };
 
 use super::cell::{Cell, is_integer};
+use super::policy::Policy;
 use super::rules::RowRules;
 use super::syntax::{ColumnNames, Limit, PlainQuery, only_relation};
 use super::write_queue::WriteQueue;
@@ -47,6 +48,10 @@ pub(crate) struct TableTemplate {
     pub key: SchemaRef,
     /// True if the statement may give a row a new value in a unique key other than the primary one.
     pub claims_unique_values: bool,
+    /// What the policies demand of a stored row that the statement reads, replaces or deletes.
+    pub existing_rows: Policy,
+    /// What they demand of the row that replaces it.
+    pub updated_rows: Policy,
     pub queue: WriteQueue,
 }
 
@@ -106,6 +111,16 @@ impl Action {
         match self {
             Action::Insert(_, Conflict::Update(row)) | Action::Update(_, row) => Some(row),
             Action::Select(..) | Action::Insert(..) | Action::Delete(_) => None,
+        }
+    }
+
+    /// Returns the command whose policies apply to an existing row, if the action uses one.
+    fn on_existing_row(&self) -> Option<RowCommand> {
+        match self {
+            Action::Select(..) => Some(RowCommand::Select),
+            Action::Insert(_, Conflict::Update(_)) | Action::Update(..) => Some(RowCommand::Update),
+            Action::Delete(_) => Some(RowCommand::Delete),
+            Action::Insert(..) => None,
         }
     }
 }
@@ -233,9 +248,12 @@ impl TableTemplate {
     }
 
     /// Returns true if executions can commit in groups. Those that change the unique values of
-    /// existing rows cannot, because two of them could then exchange their values.
+    /// existing rows cannot, because two of them could then exchange their values. Nor can those
+    /// whose policies have subqueries, because each would wait for a cut with the group's locks.
     pub fn forms_groups(&self) -> bool {
-        !self.claims_unique_values || self.action.new_row().is_none()
+        (!self.claims_unique_values || self.action.new_row().is_none())
+            && self.existing_rows.is_immediate()
+            && self.updated_rows.is_immediate()
     }
 
     /// Returns the rows of the result, given the own columns of at most one row.
@@ -272,18 +290,13 @@ struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    /// Returns `None` unless the name is that of a table whose policies do not restrict the caller.
+    /// Returns `None` unless the name is that of a table.
     fn new(context: &'a Context, name: &str, parameters: &'a [Parameter]) -> Option<Self> {
         let table = context.host.catalog().get(name).cloned()?;
-        let rights = context.rights();
-        let is_unrestricted = RowCommand::ALL.into_iter().all(|command| {
-            rights.existing_rows(name, command) == RowsVisible::All
-                && rights.new_rows(name, command) == RowsVisible::All
-        });
         let schema = &table.definition.schema;
         let names =
             ColumnNames(schema.own_columns().iter().map(|column| column.name.clone()).collect());
-        (schema.is_table() && is_unrestricted).then_some(Scope {
+        schema.is_table().then_some(Scope {
             context,
             table,
             names,
@@ -421,6 +434,19 @@ impl<'a> Scope<'a> {
         }
     }
 
+    /// Returns the policies for an existing row and for its replacement, unless one needs a query.
+    fn policies(&self, action: &Action) -> Option<(Policy, Policy)> {
+        let (rights, name) = (self.context.rights(), &self.table.definition.name);
+        let existing = action.on_existing_row().map(|command| rights.existing_rows(name, command));
+        let updated = action.new_row().map(|_| rights.new_rows(name, RowCommand::Update));
+        let [existing, updated] = [existing, updated].map(|allowed| {
+            allowed.map_or_else(Policy::default, |it| {
+                Policy::of_stream(self.context, &self.table, &it)
+            })
+        });
+        (!existing.is_planned() && !updated.is_planned()).then_some((existing, updated))
+    }
+
     /// Completes a template that returns `items`, which must be plain columns.
     fn finish(
         self,
@@ -437,8 +463,11 @@ impl<'a> Scope<'a> {
         }
         let claims_unique_values =
             self.table.definition.schema.uniques().any(|unique| self.may_claim(&action, unique));
+        let (existing_rows, updated_rows) = self.policies(&action)?;
         Some(TableTemplate {
             claims_unique_values,
+            existing_rows,
+            updated_rows,
             events,
             key,
             table: self.table,

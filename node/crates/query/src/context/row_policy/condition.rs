@@ -9,12 +9,15 @@ use alluvium_sql::names::TARGET;
 use alluvium_sql::parser::parameters::Placeholders;
 use alluvium_sql::parser::{self, Statement};
 use alluvium_sql::settings::SessionSettings;
+use arrow::datatypes::Schema;
 use datafusion::common::TableReference;
 use datafusion::datasource::TableProvider;
 use datafusion::execution::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement as Parsed;
+use datafusion::sql::sqlparser::tokenizer::Token;
 
+use crate::alter::mentions;
 use crate::catalog::Tables;
 use crate::context::{Context, is_target};
 
@@ -27,6 +30,21 @@ pub(crate) struct Condition {
     pub query: Parsed,
     /// The tables of the subqueries.
     pub reads: Vec<TableReference>,
+}
+
+impl Condition {
+    /// Returns the indices of the columns on which the verdict may depend.
+    pub fn columns_read(&self, columns: &Schema) -> Vec<usize> {
+        // The name of the table stands for the whole row, unless it qualifies a column.
+        let name = split_table_name(&self.table).1;
+        let tokens = parser::tokens(&self.text).unwrap_or_default();
+        let reads_all = tokens.iter().enumerate().any(|(at, token)| {
+            matches!(token, Token::Word(it) if it.value == name || it.value.to_lowercase() == name)
+                && !matches!(tokens[at + 1..], [Token::Period, Token::Word(_), ..])
+        });
+        let is_read = |at: &usize| mentions(&self.text, columns.field(*at).name()).unwrap_or(true);
+        (0..columns.fields().len()).filter(|at| reads_all || is_read(at)).collect()
+    }
 }
 
 impl Context {

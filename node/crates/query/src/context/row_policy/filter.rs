@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use super::condition::Condition;
 use crate::alter::mentions;
 use crate::catalog::Tables;
-use crate::computed::row_expression::RowExpression;
+use crate::computed::row_expression::{RowExpression, is_clock};
 use crate::context::partitioned::is_function_of_rows;
 use crate::context::{Context, Pinned, Planning, in_memory};
 use crate::foreign;
@@ -88,20 +88,21 @@ impl Context {
         }
     }
 
-    /// Compiles policies for single rows of a stream, in any session of the caller. Returns `None`
-    /// if they read other tables or the clock.
+    /// Compiles policies for single rows with these columns, in any session of the caller. Returns
+    /// `None` if they read other tables or call a volatile function.
     pub(crate) fn row_condition(
         &self,
-        stream: &Stream,
+        table: &str,
+        columns: &SchemaRef,
         allowed: &RowsVisible,
     ) -> Option<RowExpression> {
-        let condition = self.condition(&stream.definition.name, allowed).ok();
+        let condition = self.condition(table, allowed).ok();
         let condition = condition.filter(|condition| condition.reads.is_empty())?;
-        let schema = nullable(own_columns(stream).fields());
+        let schema = nullable(columns.fields());
         let rows = in_memory(RecordBatch::new_empty(Arc::clone(&schema))).ok()?;
         let planned = Box::pin(self.plan_condition(condition, rows, Tables::new()));
         let (state, plan) = planned.now_or_never()?.ok()?;
-        let predicate = unqualified(row_wise_predicate(&plan)?.clone()).ok()?;
+        let predicate = unqualified(row_wise_predicate(&plan, is_clock)?.clone()).ok()?;
         RowExpression::new(&state, predicate, &DFSchema::try_from(schema).ok()?)
     }
 }
@@ -122,7 +123,7 @@ impl RowFilter {
             let rows = in_memory(RecordBatch::new_empty(Arc::clone(&schema)))?;
             let (state, plan) =
                 engine.plan_condition(condition.clone(), rows, Tables::new()).await?;
-            if let Some(predicate) = row_wise_predicate(&plan) {
+            if let Some(predicate) = row_wise_predicate(&plan, |_| false) {
                 let columns = DFSchema::try_from(Arc::clone(&schema))?;
                 compiled = Some(ViewCompiler::predicate(&state, predicate.clone(), &columns)?);
             }
@@ -220,11 +221,14 @@ pub(crate) fn verdicts_of(passed: &[RecordBatch], row_count: usize) -> BooleanAr
     verdicts.into()
 }
 
-/// Returns the predicate of a condition's query if it depends only on the row and the session.
-fn row_wise_predicate(plan: &LogicalPlan) -> Option<&Expr> {
+/// Returns the predicate of a condition's query if it depends only on the row, the session and the
+/// calls that `is_allowed` accepts.
+fn row_wise_predicate(plan: &LogicalPlan, is_allowed: fn(&Expr) -> bool) -> Option<&Expr> {
     let LogicalPlan::Projection(projection) = plan else { return None };
     let LogicalPlan::Filter(filter) = projection.input.as_ref() else { return None };
-    let varies = |part: &Expr| Ok(!is_function_of_rows(part) && !SessionFunctions::is_call(part));
+    let varies = |part: &Expr| {
+        Ok(!is_function_of_rows(part) && !SessionFunctions::is_call(part) && !is_allowed(part))
+    };
     let is_over_table = matches!(filter.input.as_ref(), LogicalPlan::SubqueryAlias(alias)
         if matches!(alias.input.as_ref(), LogicalPlan::TableScan(_)));
     (is_over_table && !filter.predicate.exists(varies).ok()?).then_some(&filter.predicate)

@@ -4,6 +4,7 @@
 //! `condition` plans conditions, `filter` evaluates them on rows outside a statement, `writes`
 //! checks what statements write, and `catalog` creates policies and protects what they refer to.
 //! `subscription` keeps the rows of a condition's `subqueries`, and notices when they change.
+//! `verdicts` keeps what such a condition has said about the rows of point plans.
 //!
 //! Invariant: a subquery of a policy reads with the caller's privileges and under the caller's
 //! policies, as in PostgreSQL. Of the session's settings, a policy sees only those that it names.
@@ -12,6 +13,7 @@ mod condition;
 pub(crate) mod filter;
 mod subqueries;
 pub(crate) mod subscription;
+pub(crate) mod verdicts;
 pub(crate) mod writes;
 
 use std::sync::Arc;

@@ -122,7 +122,7 @@ async fn commit(
     group: &[QueuedWrite],
     lock_wait: Duration,
 ) -> Result<(Vec<Option<Change>>, Frontier), SqlError> {
-    // All executions of a plan have the same role and settings.
+    // All executions of a plan have the same role, and differ only in what `current_setting` reads.
     let context = &group[0].context;
     let table = &template.table;
     let open = context.host.open_transaction(&context.user());
@@ -228,8 +228,9 @@ fn apply_in_turn(
     for QueuedWrite { context, write, .. } in group {
         let key = encoded(Some(&write.key))?;
         let change = Change::of(context, template, write, rows.get(&key).map(Vec::as_slice));
+        let change = change.now_or_never().flatten();
         match &change {
-            Some(Change { verb: Verb::Delete, .. }) => drop(rows.remove(&key)),
+            Some(Change { verb: Verb::Delete, row: Some(_) }) => drop(rows.remove(&key)),
             Some(Change { row: Some(row), .. }) => drop(rows.insert(key, row.clone())),
             Some(_) | None => {}
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
-use arrow::datatypes::Schema;
+use arrow::datatypes::{Schema, SchemaRef};
 
 use self::staged::Write;
 use crate::context::plan_cache::{CacheableQuery, CatalogVersion};
@@ -70,6 +70,9 @@ impl<'a> Candidate<'a> {
                 }
                 group
             }
+            PointPlan::RestrictedGroup(group) => {
+                Box::pin(group.run(context, parameters, freshness)).await
+            }
             PointPlan::Append(template) => Box::pin(template.append(context, parameters)).await?,
             PointPlan::Range(template) if matches!(freshness, Freshness::Linearizable) => {
                 Box::pin(template.run(context, parameters, &self.version)).await?
@@ -110,9 +113,8 @@ impl<'a> Candidate<'a> {
     }
 
     /// Caches the point plan of a statement that the planner has just run, or that it has none.
-    pub fn prepare(self, context: &Context, result: &QueryResult) {
-        let is_eligible =
-            result.tag == CommandTag::Select || literals::starts_write(self.query.sql());
+    pub async fn prepare(self, context: &Context, tag: CommandTag, schema: &SchemaRef) {
+        let is_eligible = tag == CommandTag::Select || literals::starts_write(self.query.sql());
         if !is_eligible
             || !self.version.is_same(&context.catalog_version())
             || self.plan(context).is_some()
@@ -120,9 +122,7 @@ impl<'a> Candidate<'a> {
             return;
         }
         let key = self.query.key_of_types();
-        let plan = Arc::new(
-            PointPlan::of(context, self.query, &result.schema).unwrap_or(PointPlan::General),
-        );
+        let plan = Arc::new(PointPlan::of(context, self.query, schema).await);
         self.keep(&plan);
         context.points.insert(key.clone(), self.version, plan);
     }
@@ -175,11 +175,15 @@ pub(crate) fn try_read_values(
     if kept.plan.width() != Some(schema.fields().len()) || !are_plain_rows(&[], schema) {
         return None;
     }
+    let reader = execution.into();
     let result = match kept.plan.as_ref() {
-        PointPlan::Table(template) => read::try_select_values(context, template, parameters)?,
+        PointPlan::Table(template) => {
+            read::try_select_values(context, reader, template, parameters)?
+        }
+        PointPlan::RestrictedGroup(group) => group.try_values(context, reader, parameters)?,
         PointPlan::Groups(cached) => cached.try_values(context, parameters)?,
         PointPlan::Range(template) => {
-            let result = template.try_values(context, parameters)?;
+            let result = template.try_values(context, reader, parameters)?;
             kept.version
                 .is_same(&context.catalog_version_for(execution.caller))
                 .then_some(result)?
@@ -204,12 +208,15 @@ pub(crate) fn try_read(
     let parameters = kept.parameters(execution);
     let mut result = match kept.plan.as_ref() {
         PointPlan::Table(template) => {
-            let result = read::try_select(context, template, parameters)?;
+            let result = read::try_select(context, execution.into(), template, parameters)?;
             context.host.count_point_statement();
             result
         }
         PointPlan::Groups(cached) => context.try_run_hit(&cached.bind(parameters)?)?,
-        PointPlan::Range(_) | PointPlan::Append(_) | PointPlan::General => return None,
+        PointPlan::Range(_)
+        | PointPlan::RestrictedGroup(_)
+        | PointPlan::Append(_)
+        | PointPlan::General => return None,
     };
     let read = Vec::from_iter(result.as_of.iter().map(|(name, _)| name.as_str()));
     result.notices.extend(context.host.source_notices(&read));

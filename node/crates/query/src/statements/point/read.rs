@@ -9,6 +9,7 @@ use futures::FutureExt;
 
 use crate::context::keyed_values::{self, Key, Row};
 use crate::context::point::ValueRows;
+use crate::context::point::policy::Reader;
 use crate::context::point::table::{Action, TableTemplate};
 use crate::context::{Context, QueryResult};
 use crate::events::Keys;
@@ -23,6 +24,8 @@ pub(super) async fn select(
     parameters: &[Parameter],
 ) -> Result<Option<QueryResult>, SqlError> {
     let Some(key) = selected_key(template, parameters) else { return Ok(None) };
+    let policy = &template.existing_rows;
+    let epoch = policy.epoch();
     let (row, frontier) = match written_row(context, template, &key)? {
         Some(row) => (row, None),
         None => {
@@ -30,40 +33,50 @@ pub(super) async fn select(
             (row, Some(frontier))
         }
     };
-    Ok(Some(template.result(row.as_ref().map(|row| &row.values[..]), CommandTag::Select, frontier)))
+    let row = row.as_ref().map(|row| &row.values[..]);
+    let verdict = policy.test_since(context, epoch, row).await;
+    Ok(verdict.map(|is_visible| {
+        template.result(row.filter(|_| is_visible), CommandTag::Select, frontier)
+    }))
 }
 
 /// Runs a `SELECT` outside a transaction, if that needs no wait.
 pub(super) fn try_select(
     context: &Context,
+    reader: Reader<'_>,
     template: &TableTemplate,
     parameters: &[Parameter],
 ) -> Option<QueryResult> {
-    let (row, frontier) = try_row(context, template, parameters)?;
+    let (row, frontier) = try_row(context, reader, template, parameters)?;
     Some(template.result(row.as_deref(), CommandTag::Select, Some(frontier)))
 }
 
 /// Like [`try_select`], for a client that takes values and needs no frontier.
 pub(super) fn try_select_values(
     context: &Context,
+    reader: Reader<'_>,
     template: &TableTemplate,
     parameters: &[Parameter],
 ) -> Option<ValueRows> {
-    let (row, _) = try_row(context, template, parameters)?;
+    let (row, _) = try_row(context, reader, template, parameters)?;
     let notices = context.host.source_notices(&[&template.table.definition.name]);
     Some(ValueRows { rows: template.returned_rows(row.as_deref()), notices })
 }
 
 fn try_row(
     context: &Context,
+    reader: Reader<'_>,
     template: &TableTemplate,
     parameters: &[Parameter],
 ) -> Option<(Option<Vec<Value>>, Frontier)> {
-    let key = selected_key(template, parameters)?;
+    let policy = &template.existing_rows;
+    let key = selected_key(template, parameters).filter(|_| policy.is_immediate())?;
     let frontier = context.host.local_cut(&template.table)?;
     let plan = context.table_plan(&template.table).ok()?;
     let row = keyed_values::row_at(context, &plan, &key, &frontier).now_or_never()??;
-    Some((row.map(|row| row.values), frontier))
+    let row = row.map(|row| row.values);
+    let is_visible = policy.try_test(reader, row.as_deref())?;
+    Some((row.filter(|_| is_visible), frontier))
 }
 
 /// Returns the key of a `SELECT`, unless one of its values or its limit is unusual.

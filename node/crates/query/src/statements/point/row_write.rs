@@ -48,7 +48,7 @@ pub(super) async fn bind(
     Ok(key.map(|key| RowWrite { key, proposed, cells }))
 }
 
-/// Returns the row of an `INSERT`, to which the table's rules have been applied.
+/// Returns the row of an `INSERT`, to which the table's rules and policies have been applied.
 async fn proposed_row(
     context: &Context,
     insert: &InsertTemplate,
@@ -66,12 +66,42 @@ async fn proposed_row(
             insert.rules.apply_to_batch(context, &insert.defaulted, row)
         }
     };
+    let row = match row {
+        Ok(row) => insert.check_row(context, &row).await.map(|()| row),
+        failed => failed,
+    };
     if draws { row.map(Some) } else { Ok(row.ok()) }
 }
 
 impl Change {
-    /// Returns `None` for a statement that fails or must be planned.
-    pub fn of(
+    /// Returns `None` for a statement that fails or must be planned. It waits only for a policy
+    /// that is not immediate.
+    pub async fn of(
+        context: &Context,
+        template: &TableTemplate,
+        write: &RowWrite,
+        mut existing: Option<&[Value]>,
+    ) -> Option<Change> {
+        // To `UPDATE` and `DELETE` a hidden row is none, but an upsert that meets one fails.
+        let is_insert = matches!(template.action, Action::Insert(..));
+        if (existing.is_some() || !is_insert)
+            && !template.existing_rows.test(context, existing).await?
+        {
+            if is_insert {
+                return None;
+            }
+            existing = None;
+        }
+
+        let change = Change::without_policies(context, template, write, existing)?;
+        let replacement = change.row.as_deref().filter(|_| existing.is_some());
+        if replacement.is_some() && !template.updated_rows.test(context, replacement).await? {
+            return None;
+        }
+        Some(change)
+    }
+
+    fn without_policies(
         context: &Context,
         template: &TableTemplate,
         write: &RowWrite,

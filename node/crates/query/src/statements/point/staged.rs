@@ -85,14 +85,18 @@ async fn stage_row(
     let table = &template.table;
     let existing = match written_row(context, template, &write.key)? {
         Some(row) => row,
-        None => locked_row(context, open, template, &write.key).await?,
+        None => match may_lock(context, template, &write.key).await? {
+            Some(true) => locked_row(context, open, template, &write.key).await?,
+            Some(false) => None,
+            None => return Ok(None),
+        },
     };
     if existing.is_some() && matches!(template.action, Action::Insert(_, Conflict::Fail)) {
         return Err(duplicate(table, &key_arrays(template, &[&write.key.values])?, 0));
     }
 
     let values = existing.as_ref().map(|row| &row.values[..]);
-    let Some(change) = Change::of(context, template, write, values) else { return Ok(None) };
+    let Some(change) = Change::of(context, template, write, values).await else { return Ok(None) };
     let replaces = existing.map_or(Value::BigInt(NO_ROW), |row| row.version);
     if let Some(event) = change.event(template, replaces) {
         if template.claims_unique_values {
@@ -104,6 +108,22 @@ async fn stage_row(
         staging::stage(context, table, &|buffer| buffer.add_event(event.clone()))?;
     }
     Ok(Some(change.result(template, Frontier::default())))
+}
+
+/// Returns false if the policies hide the row of an `UPDATE` or `DELETE`, which then must neither
+/// wait for it nor lock it. Returns `None` if the statement must be planned.
+async fn may_lock(
+    context: &Context,
+    template: &TableTemplate,
+    key: &Key,
+) -> Result<Option<bool>, SqlError> {
+    let policy = &template.existing_rows;
+    if policy.is_unrestricted() || matches!(template.action, Action::Insert(..)) {
+        return Ok(Some(true));
+    }
+    let epoch = policy.epoch();
+    let (row, _) = committed_row(context, template, key, None).await?;
+    Ok(policy.test_since(context, epoch, row.as_ref().map(|row| &row.values[..])).await)
 }
 
 /// Returns the committed row of a key, which it locks unless the statement will not write.
@@ -163,6 +183,7 @@ async fn stage_rows(
     };
     columns[event_columns(table).replaces] = Arc::new(Int64Array::from_value(NO_ROW, count));
     let events = conform(&schema, columns, count)?;
+    insert.check_rows(context, &events).await?;
 
     // No key may be repeated, or have a row once it is locked.
     let keys = Keys::of(table, &events)?;
