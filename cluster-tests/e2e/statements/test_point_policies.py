@@ -115,14 +115,14 @@ class PointPolicies(Twins):
         )
         own, other = UUID(int=0xABC), UUID(int=1)
         statements = [
-            ("INSERT INTO docs (org) VALUES (%s) RETURNING id", [(own,), (other,), (own,)]),
+            ("INSERT INTO docs (org) VALUES (%s) RETURNING id", [(own,), (own,), (other,)]),
             ("SELECT * FROM docs WHERE id = %s", [(1,), (2,), (3,)]),
         ]
         self.sessions_of(own.hex.upper())
         self.check(statements)
         self.sessions_of("no UUID")
         self.compare(*statements[0])
-        self.compare(statements[1][0], [(1,), (3,)])
+        self.compare(statements[1][0], [(1,), (2,)])
 
     def test_views_and_ranges(self):
         self.start_with(1, f"USING ({OWN})")
@@ -210,7 +210,7 @@ class PointPolicies(Twins):
         with own.transaction(), other.transaction():
             for _ in range(2):
                 self.assertEqual(other.execute(ADD, (1, 2)).rowcount, 0)
-            own.execute("SELECT FROM t WHERE id = 2 FOR UPDATE NOWAIT")
+            own.execute("SELECT id FROM t WHERE id = 2 FOR UPDATE NOWAIT")
             self.assertEqual(other.execute(ADD, (1, 2)).rowcount, 0)
 
         # A row that goes to another tenant during a wait is hidden afterwards.
