@@ -60,7 +60,7 @@ const PLAIN: [&str; 39] = [
     "g UUID GENERATED ALWAYS AS (CASE WHEN 0 < n THEN md5(label) WHEN n < 0 THEN label END) STORED",
     "a TEXT DEFAULT current_user",
     "a BOOLEAN DEFAULT now() > TIMESTAMPTZ '2020-01-01' AND random() < 2",
-    "CHECK (localtimestamp > TIMESTAMP '2020-01-01' AND current_time >= TIME '00:00')",
+    "CHECK (localtimestamp > TIMESTAMP '2020-01-01' AND current_time >= '00:00')",
     "g INT[] GENERATED ALWAYS AS (ARRAY[n, small]) STORED",
     "g TEXT[] GENERATED ALWAYS AS (string_to_array(label, ' ')) STORED",
     "a STRUCT<n INT>",
