@@ -73,8 +73,6 @@ pub struct Reconcile {
     pub streams: Vec<Arc<Stream>>,
     /// The views in the catalog.
     pub views: Vec<ViewEntry>,
-    /// The last entry of the catalog's log that was applied.
-    pub applied: Index,
     /// A change to acknowledge after reconciliation, with its caller.
     pub then: Option<(Changed, ChangeReply)>,
     /// Other callers to notify after reconciliation.

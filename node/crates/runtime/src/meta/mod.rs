@@ -334,8 +334,7 @@ impl MetaActor {
         });
         let streams = meta.streams().values().cloned().chain(dropped).collect();
         let views = meta.views().values().cloned().collect();
-        let applied = self.shell.status().applied;
-        Reconcile { streams, views, applied, then: None, settled: Vec::new(), ready: None }
+        Reconcile { streams, views, then: None, settled: Vec::new(), ready: None }
     }
 
     /// Requests reconciliation once the catalog includes every acknowledged change. Log replay

@@ -15,7 +15,7 @@ use std::time::Duration;
 use actix::{Actor, ActorFutureExt, Addr, AsyncContext, Context, Handler, WrapFuture};
 use alluvium_base::clock;
 use alluvium_base::metrics::{Activity, Metrics};
-use alluvium_core::ids::{GroupId, Index, NodeId, PartitionNumber};
+use alluvium_core::ids::{GroupId, NodeId, PartitionNumber};
 use alluvium_core::meta::locality::sites;
 use alluvium_core::partition::Partition;
 use alluvium_core::replica::{Machine, Members, Replica, ReplicaConfig};
@@ -91,8 +91,6 @@ pub struct Held {
     released: BTreeSet<GroupId>,
     streams: Vec<Arc<Stream>>,
     views: Vec<ViewEntry>,
-    /// The entry of the catalog's log at which they were last published.
-    applied: Index,
 }
 
 /// The reason a partition failed to start. Other partitions are unaffected.
@@ -168,9 +166,7 @@ impl Handler<Released> for Supervisor {
         }
         self.held.released.insert(group);
         let (streams, views) = (self.held.streams.clone(), self.held.views.clone());
-        let applied = self.held.applied;
-        let again =
-            Reconcile { streams, views, applied, then: None, settled: Vec::new(), ready: None };
+        let again = Reconcile { streams, views, then: None, settled: Vec::new(), ready: None };
         Handler::<Reconcile>::handle(self, again, ctx);
     }
 }
@@ -226,8 +222,8 @@ impl Supervisor {
 
         // Cached plans expire with the published catalogs. A statement that only waits for the
         // catalog, as one does before it reports a missing table, must not cost others their plans.
-        let before = std::mem::replace(&mut self.held.applied, reconcile.applied);
-        let is_repeated = before == reconcile.applied && !reconcile.settled.is_empty();
+        // Each change has been reconciled before such a wait ends.
+        let is_repeated = !reconcile.settled.is_empty();
         self.streams.publish(served, is_repeated);
         if reconcile.ready.is_some() {
             self.remove_orphaned_views(&reconcile.views);
