@@ -9,15 +9,25 @@ pub(crate) mod locks;
 use std::sync::Arc;
 use std::time::Duration;
 
+use alluvium_base::clock::Stopwatch;
 use alluvium_sql::error::{SqlError, SqlState};
 use futures::future::BoxFuture;
 
 use crate::context::{Context, QueryResult};
 use crate::transaction::Transaction;
 
-/// For each retry after a lost lock, the longest time in seconds that upserts of the locked rows
-/// wait. Without that, a large statement would never finish beside a row that is often upserted.
+/// For each retry after a lost lock, the time in seconds that upserts of the locked rows may have
+/// to wait. Without that, a large statement would never finish beside a row that is often upserted.
 const UPSERT_DELAYS: [u64; 5] = [2, 2, 8, 32, 128];
+
+/// A slow statement may delay upserts for this many times the duration of its failed attempt.
+const DELAY_FACTOR: u32 = 3;
+
+/// Returns how long upserts wait for a retry, given its entry of [`UPSERT_DELAYS`].
+fn upsert_delay(seconds: u64, failed_attempt: Duration) -> Duration {
+    let longest = Duration::from_secs(UPSERT_DELAYS[UPSERT_DELAYS.len() - 1]);
+    (DELAY_FACTOR * failed_attempt).clamp(Duration::from_secs(seconds), longest)
+}
 
 /// A statement that can be run again, in the context that it is given.
 pub(crate) type Attempt<'a> =
@@ -32,13 +42,16 @@ pub(crate) async fn atomically(
     if context.transaction.is_some() {
         return attempt(context.clone()).await;
     }
+    let mut stopwatch = Stopwatch::start();
     let mut outcome = run_alone(context, attempt, Duration::ZERO).await;
     for seconds in UPSERT_DELAYS {
         let state = outcome.as_ref().err().map(SqlError::state);
         if !matches!(state, Some(SqlState::SerializationFailure | SqlState::DeadlockDetected)) {
             break;
         }
-        outcome = run_alone(context, attempt, Duration::from_secs(seconds)).await;
+        let delay = upsert_delay(seconds, stopwatch.elapsed());
+        stopwatch = Stopwatch::start();
+        outcome = run_alone(context, attempt, delay).await;
     }
     outcome
 }
