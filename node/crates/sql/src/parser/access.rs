@@ -135,8 +135,7 @@ impl AccessStatement {
 pub(crate) fn is_access_statement(words: &[&str]) -> bool {
     matches!(
         words,
-        ["CREATE" | "DROP", "USER" | "ROLE" | "POLICY", ..]
-            | ["ALTER", "USER" | "ROLE", ..]
+        ["CREATE" | "ALTER" | "DROP", "USER" | "ROLE" | "POLICY", ..]
             | ["GRANT" | "REVOKE", ..]
             | ["SHOW", "USERS" | "ROLES" | "GRANTS"]
     )
@@ -172,6 +171,11 @@ pub(crate) fn parse(
         ["CREATE", "POLICY", ..] => {
             parser.next_token();
             create_policy(sql, &mut parser)?
+        }
+        ["ALTER", "POLICY", ..] => {
+            return Err(SqlError::unsupported(
+                "ALTER POLICY is not supported: create the new policy, and then drop the old one",
+            ));
         }
         ["DROP", "POLICY", ..] => {
             parser.next_token();
