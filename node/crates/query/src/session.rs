@@ -8,6 +8,7 @@ use alluvium_dialect::original::conditional_arguments::ConditionalArguments;
 use alluvium_dialect::original::literals::Literals;
 use alluvium_dialect::original::{integer_cast, interval_arithmetic};
 use alluvium_dialect::relations::{NullSafeKeys, SeparateInLists};
+use alluvium_dialect::time::MicrosecondTimes;
 use alluvium_functions::{
     aggregates, array_extremes, date_bin, predict, shortest_path, size_limit, window,
 };
@@ -135,6 +136,7 @@ fn build(options: &EngineOptions) -> Result<SessionState, EngineError> {
         .with_config(config(options))
         .with_runtime_env(Arc::new(runtime))
         .with_default_features()
+        .with_type_planner(Arc::new(MicrosecondTimes))
         .with_query_planner(Arc::new(BarrierPlanner))
         .with_optimizer_rules(logical_rules())
         .with_physical_optimizer_rules(physical_rules(options))

@@ -34,6 +34,7 @@ use self::by_length::ByLength;
 use super::Rules;
 use crate::bytea::operands;
 
+pub use self::syntax::MicrosecondTimes;
 pub use alluvium_functions::time::input::value_in_any_zone;
 
 /// The rules of this module.

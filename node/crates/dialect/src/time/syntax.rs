@@ -3,12 +3,15 @@
 use std::ops::ControlFlow;
 
 use alluvium_formats::zone::Zone;
+use alluvium_functions::scalar::types::Type;
 use alluvium_functions::time::functions::{ROUND_SECONDS, TIMEZONE};
 use alluvium_functions::time::input;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::walk::Edit;
-use arrow::datatypes::IntervalMonthDayNano;
+use arrow::datatypes::{FieldRef, IntervalMonthDayNano};
 use datafusion::common::Result;
+use datafusion::common::datatype::DataTypeExt;
+use datafusion::logical_expr::planner::TypePlanner;
 use datafusion::sql::sqlparser::ast::{
     self, ArrayElemTypeDef, CastKind, DataType, Expr, FunctionArg, FunctionArgExpr,
     FunctionArgumentList, FunctionArguments, Ident, ObjectName, TimezoneInfo, UnaryOperator, Value,
@@ -67,10 +70,15 @@ fn rewrite_expr(expr: &mut Expr) -> Result<(), SqlError> {
         }
         Expr::TypedString(ast::TypedString { data_type, .. }) => {
             let digits = in_micros(data_type);
+            mark_time(data_type);
             round(expr, digits);
         }
         Expr::Cast { kind, expr: operand, data_type, .. } => {
             let digits = in_micros(data_type);
+            // Stored views have the other kinds in nanoseconds, and are rebuilt if that changes.
+            if matches!(kind, CastKind::Cast | CastKind::DoubleColon) {
+                mark_time(data_type);
+            }
             // Only a cast to nanoseconds reads an integer as seconds. Once the type of the operand
             // is known, `common_type` removes that cast if it is not needed.
             if let DataType::Timestamp(_, zone) = data_type
@@ -109,6 +117,29 @@ fn in_micros(data_type: &mut DataType) -> Option<u64> {
         _ => {}
     }
     None
+}
+
+/// Leaves the type `TIME` to [`MicrosecondTimes`].
+fn mark_time(data_type: &mut DataType) {
+    if let DataType::Time(digits @ None, TimezoneInfo::None | TimezoneInfo::WithoutTimeZone) =
+        data_type
+    {
+        *digits = Some(MICROS);
+    }
+}
+
+/// Plans `TIME(6)`. DataFusion's `TIME` has nanoseconds, and cannot be compared with a column.
+#[derive(Debug)]
+pub struct MicrosecondTimes;
+
+impl TypePlanner for MicrosecondTimes {
+    fn plan_type_field(&self, sql_type: &DataType) -> Result<Option<FieldRef>> {
+        let is_time = matches!(
+            sql_type,
+            DataType::Time(Some(MICROS), TimezoneInfo::None | TimezoneInfo::WithoutTimeZone)
+        );
+        Ok(is_time.then(|| Type::Time.arrow().into_nullable_field_ref()))
+    }
 }
 
 fn round(expr: &mut Expr, digits: Option<u64>) {
