@@ -288,6 +288,11 @@ class PointPlans(Twins):
             self.assertEqual(found, [whole.get(key, []) for key in runs])
             self.assertTrue(any(found))
 
+        # A time is a parameter of the plan, with or without the name of its type.
+        texts = [(str(start), id_) for start, id_ in runs]
+        named = window.replace("start = ", "start = TIMESTAMP ")
+        self.check([(window, texts), (named, texts)], is_prepared=False)
+
     def check_concurrent_upserts(self):
         def increment(node):
             with node.connect(options="-c search_path=fast") as session:
@@ -361,6 +366,31 @@ class PointPlans(Twins):
             for it in self.sessions
         ]
         self.assertEqual(*found)
+
+    def test_times_as_literals(self):
+        self.start(
+            1,
+            OBJECTS[0],
+            "CREATE TABLE times (at TIMESTAMP PRIMARY KEY, zoned TIMESTAMPTZ, day DATE)",
+        )
+        self.execute("SET TIME ZONE 'Asia/Tokyo'")
+        texts = [
+            *("2026-02-03 04:05:06", "2026-02-04T04:05:06.5", "2026-02-05 04:05:06+02"),
+            *("2026-02-06", "2026-02-07 04:05:06.0000005", "2026-02-30 00:00:00", "soon"),
+        ]
+        zoned = "2026-02-03 04:05:06-03:30"
+        rows = [(it, other, "2026-02-03") for it in texts for other in (zoned, it)]
+        keys = [(it,) for it in texts]
+        for marks in (["%s"] * 3, ["timestamp %s", "TIMESTAMPTZ %s", "DATE %s"]):
+            statements = [
+                (f"DELETE FROM times WHERE at = {marks[0]} RETURNING *", keys),
+                (f"INSERT INTO times VALUES ({', '.join(marks)}) RETURNING *", rows),
+                (f"UPDATE times SET zoned = {marks[1]} WHERE at = '{texts[0]}'", [(zoned,), *keys]),
+                (f"SELECT * FROM times WHERE at = {marks[0]}", keys),
+            ]
+            self.check(statements, is_prepared=False)
+        self.compare("SELECT * FROM times WHERE at = DATE %s", keys, is_prepared=False)
+        self.compare("SELECT * FROM times WHERE at = TIMESTAMPTZ %s", keys, is_prepared=False)
 
     def test_nested_values(self):
         columns = ", ".join(f"{name} {column[0]}" for name, column in NESTED.items())

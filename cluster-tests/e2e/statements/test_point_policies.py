@@ -124,34 +124,58 @@ class PointPolicies(Twins):
         self.compare(*statements[0])
         self.compare(statements[1][0], [(1,), (2,)])
 
-    def test_views_and_ranges(self):
-        self.start_with(1, f"USING ({OWN})")
+    def check_views_and_ranges(self, condition):
+        self.start_with(1, f"USING ({condition})")
+        folds = {
+            "fold": "sum(n) AS n FROM hits GROUP BY tenant, id",
+            "often": "sum(n) AS n FROM hits GROUP BY tenant, id HAVING 1 < count(*)",
+            "mean": "sum(n) / count(*) AS n FROM hits GROUP BY tenant, id",
+            "runs": """session(at, INTERVAL '1 hour') AS start, sum(n) AS n FROM hits
+                GROUP BY tenant, id, start""",
+        }
+        views = [*folds, "flow", "top"]
         self.define(
-            "CREATE STREAM hits (tenant TEXT, id INT, n INT) WITH (partitions = 2)",
-            "INSERT INTO hits VALUES ('a', 1, 1), ('a', 1, 2), ('b', 1, 3), ('a', 2, 50)",
-            """CREATE MATERIALIZED VIEW fold AS
-                SELECT tenant, id, count(*) AS hits, sum(n) AS n FROM hits GROUP BY tenant, id""",
+            """CREATE STREAM hits (tenant TEXT, id INT, n INT, at TIMESTAMP DEFAULT '2026-02-03')
+                WITH (partitions = 2, event_time = 'at')""",
+            """INSERT INTO hits (tenant, id, n)
+                VALUES ('a', 1, 1), ('a', 1, 2), ('b', 1, 3), ('a', 2, 50)""",
+            *(
+                f"CREATE MATERIALIZED VIEW {name} AS SELECT tenant, id, count(*) AS hits, {rest}"
+                for name, rest in folds.items()
+            ),
             "CREATE MATERIALIZED VIEW flow AS SELECT id, n, tenant FROM t",
             "CREATE MATERIALIZED VIEW top AS SELECT id, n, tenant FROM t ORDER BY id LIMIT 3",
-            "GRANT SELECT ON fold, flow, top TO ann",
-            *(
-                f"CREATE POLICY own ON {it} USING ({OWN} AND n < 9)"
-                for it in ("fold", "flow", "top")
-            ),
+            f"GRANT SELECT ON {', '.join(views)} TO ann",
+            *(f"CREATE POLICY own ON {it} USING ({condition} AND n < 9)" for it in views),
         )
         groups = [("a", 1), ("b", 1), ("a", 2), ("a", 3)]
         statements = [
-            ("SELECT hits FROM fold WHERE tenant = %s AND id = %s", groups),
+            *((f"SELECT hits FROM {it} WHERE tenant = %s AND id = %s", groups) for it in folds),
             ("SELECT n, id, n AS again FROM fold WHERE tenant = %s AND id = %s", groups),
+            ("SELECT id FROM fold WHERE tenant = %s", [("a",), ("a",), ("b",), ("c",)]),
             ("SELECT n FROM flow WHERE id = %s", KEYS),
             ("SELECT id FROM top ORDER BY n DESC LIMIT %s", [(1,), (1,), (5,)]),
             ("SELECT id FROM t WHERE kind = 'x' ORDER BY id LIMIT %s", [(1,), (2,), (3,), (9,)]),
         ]
         self.compare_tenants(statements)
+        for change in ["INSERT INTO members VALUES ('a', 'b')", "DELETE FROM members"]:
+            self.check(statements)
+            self.define(change)
+            for statement in statements:
+                self.compare(*statement)
 
         # The visible rows lie beyond those that a point plan reads.
-        self.define("INSERT INTO t (id, tenant) SELECT -n, 'b' FROM generate_series(1, 200) g (n)")
+        self.define(
+            "INSERT INTO members VALUES ('a', 'a')",
+            "INSERT INTO t (id, tenant) SELECT -n, 'b' FROM generate_series(1, 200) g (n)",
+        )
         self.compare(*statements[-1])
+
+    def test_views_and_ranges(self):
+        self.check_views_and_ranges(OWN)
+
+    def test_views_and_ranges_with_a_subquery(self):
+        self.check_views_and_ranges(MEMBER)
 
     def check_sources(self):
         """A change of what a subquery reads applies to the next statement."""
@@ -172,14 +196,14 @@ class PointPolicies(Twins):
             self.execute("INSERT INTO members VALUES ('a', 'a')")
             self.compare(SELECT, KEYS[:2])
 
-    def check_one_cut(self):
+    def check_one_cut(self, select):
         """No reader sees the value that a row has only while it is hidden."""
         admin = self.enterContext(self.nodes[0].connect(options="-c search_path=fast"))
         session = self.session_of("a")
         seen = Counter()
 
         def read():
-            seen[session.execute(SELECT, (1,), prepare=True).fetchone()] += 1
+            seen[session.execute(select, (1,), prepare=True).fetchone()] += 1
 
         with repeating(read) as has_failed:
             for _ in range(10):
@@ -195,7 +219,13 @@ class PointPolicies(Twins):
     def test_subqueries_on_three_nodes(self):
         self.start_with(3, f"USING ({MEMBER})")
         self.check_sources()
-        self.check_one_cut()
+        self.check_one_cut(SELECT)
+        self.define(
+            "CREATE MATERIALIZED VIEW flow AS SELECT id, n, tenant FROM t",
+            "GRANT SELECT ON flow TO ann",
+            f"CREATE POLICY own ON flow USING ({MEMBER})",
+        )
+        self.check_one_cut("SELECT id, n FROM flow WHERE id = %s")
 
     def test_no_verdict_is_kept_that_time_can_change(self):
         self.start_with(1, f"USING ({MEMBER} AND now() < due)")
@@ -256,10 +286,12 @@ class PointPolicies(Twins):
 
     def test_an_error_costs_no_session_its_plan(self):
         self.start_with(1, f"USING ({OWN})")
+        self.define("CREATE SEQUENCE numbers")
 
         def has_kept_its_plan():
             self.compare(SELECT, KEYS[:2])
             self.compare(INSERT, [(6, "b")])
+            self.node.sql("SELECT nextval('fast.numbers')")
             self.node.error("SELECT * FROM nowhere")
             return self.compare(SELECT, KEYS[:1]) == 1
 

@@ -392,7 +392,10 @@ impl Planned {
     ) -> Result<Planned, SqlError> {
         let planned = Planned::new(base, &format!("({text})"), columns)?;
         let (found, wanted) = (planned.data_type()?, log_type(&column.column_type));
+        let has_integers =
+            |list: &DataType| matches!(list, DataType::List(item) if item.data_type().is_integer());
         let is_cast = (found.is_numeric() && wanted.is_numeric())
+            || (has_integers(&found) && has_integers(&wanted) && !found.equals_datatype(&wanted))
             || (found.is_temporal() && wanted.is_temporal())
             || (column.column_type == ColumnType::Text && !found.is_string());
         if !is_cast || found == wanted {

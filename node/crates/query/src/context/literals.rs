@@ -11,6 +11,13 @@ const TEXT_BYTES_MAX: usize = 2 << 10;
 /// Any number with this many digits is a BIGINT.
 const DIGITS_MAX: usize = 18;
 
+/// The types that may stand before a string, as in `DATE '2026-01-31'`.
+const NAMED_TYPES: [(&str, ColumnType); 3] = [
+    ("DATE '", ColumnType::Date),
+    ("TIMESTAMP '", ColumnType::Timestamp),
+    ("TIMESTAMPTZ '", ColumnType::TimestampTz),
+];
+
 /// Returns true if the text begins with `INSERT`, `UPDATE` or `DELETE`.
 pub(crate) fn starts_write(sql: &str) -> bool {
     ["INSERT", "UPDATE", "DELETE"].iter().any(|verb| starts_with(sql, verb))
@@ -20,7 +27,7 @@ fn starts_with(sql: &str, verb: &str) -> bool {
     sql.trim_start().get(..verb.len()).is_some_and(|start| start.eq_ignore_ascii_case(verb))
 }
 
-/// Returns the text with a placeholder for each integer and string, and their values.
+/// Returns the text with a placeholder for each integer, string and time, and their values.
 #[must_use]
 pub fn parameterize(sql: &str) -> Option<(String, Vec<Parameter>)> {
     let has_verb = starts_write(sql) || starts_with(sql, "SELECT");
@@ -42,7 +49,8 @@ pub fn parameterize(sql: &str) -> Option<(String, Vec<Parameter>)> {
         if !text.ends_with(is_delimiter) || rest.starts_with(|next| !is_delimiter(next)) {
             return None;
         }
-        parameters.push(Parameter { column_type, text: Some(token.trim_matches('\'').into()) });
+        let value = token.split('\'').nth(1).unwrap_or(token);
+        parameters.push(Parameter { column_type, text: Some(value.into()) });
         text.push('$');
         text.push_str(&parameters.len().to_string());
     }
@@ -55,6 +63,9 @@ fn next_token(before: &str, rest: &str) -> Option<(usize, Option<ColumnType>)> {
         let digits = rest.bytes().skip(sign).take_while(u8::is_ascii_digit).count();
         (digits <= DIGITS_MAX).then_some((sign + digits, Some(ColumnType::BigInt)))
     };
+    if let Some((start, column_type)) = named_type(rest) {
+        return Some((start + rest[start..].find('\'')? + 1, Some(column_type)));
+    }
     match rest.as_bytes() {
         [b'0'..=b'9', ..] => integer(0),
         [b'-', b'0'..=b'9', ..] if expects_operand(before) => integer(1),
@@ -68,6 +79,15 @@ fn next_token(before: &str, rest: &str) -> Option<(usize, Option<ColumnType>)> {
         [b'.' | b'*', ..] => Some((1, None)),
         _ => rest.starts_with(is_delimiter).then_some((1, None)),
     }
+}
+
+/// Returns the start of the value and the type, if `rest` begins with one of the [`NAMED_TYPES`].
+fn named_type(rest: &str) -> Option<(usize, ColumnType)> {
+    let has = |opening: &str| {
+        rest.get(..opening.len()).is_some_and(|start| start.eq_ignore_ascii_case(opening))
+    };
+    let (opening, column_type) = NAMED_TYPES.into_iter().find(|(opening, _)| has(opening))?;
+    Some((opening.len(), column_type))
 }
 
 /// Returns true if a minus after this text is a sign, and not an operator or a part of one.

@@ -16,6 +16,7 @@ use alluvium_core::meta::access::caller::Caller;
 use alluvium_core::schema::ColumnType;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_core::view::{View, ViewEntry};
+use alluvium_formats::value::Value;
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
 use alluvium_sql::parser::tag::CommandTag;
@@ -40,8 +41,7 @@ use super::frontier::Physical;
 use super::literals::{parameterize, starts_write};
 use super::partitioned::is_function_of_rows;
 use super::point::Execution;
-use super::result::QueryResult;
-use super::result::{ResultShape, StatementDescription};
+use super::result::{QueryResult, ResultShape, StatementDescription, are_plain_rows};
 use super::{Context, Pinned, Planning, staging};
 use crate::foreign;
 use crate::host::{Freshness, ViewRead, quarantine_notice};
@@ -297,7 +297,20 @@ impl CachedPlan {
         self.computed.is_empty()
     }
 
-    pub(super) fn result(
+    pub(super) fn result_of_values(
+        &self,
+        context: &Context,
+        schema: &SchemaRef,
+        rows: Vec<Vec<Value>>,
+        frontier: Frontier,
+        quarantined: u64,
+    ) -> QueryResult {
+        let QueryResult { schema, batches, values, .. } =
+            QueryResult::of_values(schema, rows, self.tag, Vec::new());
+        QueryResult { values, ..self.result(context, (schema, batches), frontier, quarantined) }
+    }
+
+    fn result(
         &self,
         context: &Context,
         (schema, batches): (SchemaRef, output::BatchStream),
@@ -362,6 +375,31 @@ impl Context {
             read.frontier,
             read.quarantined,
         ))
+    }
+
+    /// Like [`Context::run_hit`], for a result of a few rows of plain values. Returns `None` in any
+    /// other case, and after an error.
+    pub(crate) async fn hit_values(
+        &self,
+        hit: &CacheHit,
+        freshness: &Freshness,
+    ) -> Option<QueryResult> {
+        let CacheHit { cached, wanted, .. } = hit;
+        let read = self.read_hit(hit, freshness).await.ok()??;
+        if FEW_ROWS_MAX < read.groups.row_estimate() {
+            return None;
+        }
+        let schema = output::plain_schema(&cached.plan.schema());
+        let mut values = Vec::new();
+        for groups in read.groups.all().ok()? {
+            let rows = evaluate(cached.plan.as_ref(), &groups, wanted.as_ref()?)?.ok()?;
+            let rows = output::plain_batch(&schema, rows).ok()?;
+            let row = |row| rows.columns().iter().map(|column| Value::at(column, row)).collect();
+            values.extend((0..rows.num_rows()).map(row));
+        }
+        are_plain_rows(&values, &schema).then(|| {
+            cached.result_of_values(self, &schema, values, read.frontier, read.quarantined)
+        })
     }
 
     /// Reads the groups of a cached plan, unless that is outdated.

@@ -48,6 +48,10 @@ async fn shops(dir: &Path) -> Engine {
          sales GROUP BY shop, id, size, weight",
         "CREATE MATERIALIZED VIEW two AS SELECT id, count(*) AS n FROM sales GROUP BY id HAVING \
          id = 2",
+        "CREATE MATERIALIZED VIEW above AS SELECT id, count(*) AS n FROM sales GROUP BY id HAVING \
+         1 < id AND count(*) < 2",
+        "CREATE MATERIALIZED VIEW once AS SELECT id, count(*) AS n FROM sales GROUP BY id HAVING \
+         count(*) < 2",
     ] {
         let answer = statements.run_with(sql, &[], Freshness::Linearizable).await.unwrap();
         answer.collect().await.unwrap();
@@ -71,6 +75,10 @@ async fn a_cached_lookup_returns_the_same_result() {
         "SELECT id, n FROM v WHERE weight = $1",
         "SELECT id FROM v WHERE n = $1",
         "SELECT * FROM two WHERE id = $1",
+        "SELECT * FROM two WHERE n = $1",
+        "SELECT * FROM above WHERE id = $1",
+        "SELECT * FROM once WHERE id = $1",
+        "SELECT * FROM once WHERE id = $1 AND n = $1",
         "SELECT id + $1 AS more FROM v WHERE id = $1",
         "SELECT id AS $1 FROM v WHERE s = 'a'",
         "SELECT id FROM v WHERE id > $1",
@@ -110,6 +118,12 @@ async fn a_lookup_is_planned_once_for_all_values() {
     assert!(query_text(&statements, sql, &values_of("b", "2")).await.ends_with("n\n10"));
     assert!(query_text(&statements, sql, &values_of("b", "1")).await.ends_with("n"));
     assert_eq!(plan_count(&statements), 1);
+
+    let sql = "SELECT n FROM once WHERE id = $1";
+    let id = |id: &str| [parameter(ColumnType::BigInt, Some(id))];
+    assert!(query_text(&statements, sql, &id("2")).await.ends_with("n"));
+    assert!(has_plan(&statements, sql, &id("7")), "a HAVING of aggregates is part of the plan");
+    assert!(query_text(&statements, sql, &id("7")).await.ends_with("n\n1"));
 }
 
 /// Columns, their types and values to look up. The first two values of each can always use the
@@ -159,7 +173,9 @@ async fn times_decimals_and_flags_share_a_plan_too() {
         let answer = statements.run_with(sql, &[], Freshness::Linearizable).await.unwrap();
         answer.collect().await.unwrap();
     }
-    for (column, column_type, values) in KINDS {
+    // A time may also be given as text, as a literal is.
+    let as_text = KINDS[..3].iter().map(|(column, _, values)| (*column, ColumnType::Text, *values));
+    for (column, column_type, values) in KINDS.iter().cloned().chain(as_text) {
         let sql = format!("SELECT * FROM b WHERE {column} = $1");
         for (index, text) in values.iter().copied().enumerate() {
             let bound = [parameter(column_type.clone(), Some(text))];

@@ -25,7 +25,7 @@ const GIVEN: [(&str, ColumnType, &[&str]); 10] = [
 ];
 
 /// Further parts of a definition, which need no batch.
-const PLAIN: [&str; 39] = [
+const PLAIN: [&str; 40] = [
     "CHECK (n <> 13)",
     "CHECK (n BETWEEN 0 AND 10 OR big < 0)",
     "CHECK (small <= n AND NOT n > big)",
@@ -60,8 +60,9 @@ const PLAIN: [&str; 39] = [
     "g UUID GENERATED ALWAYS AS (CASE WHEN 0 < n THEN md5(label) WHEN n < 0 THEN label END) STORED",
     "a TEXT DEFAULT current_user",
     "a BOOLEAN DEFAULT now() > TIMESTAMPTZ '2020-01-01' AND random() < 2",
-    "CHECK (localtimestamp > TIMESTAMP '2020-01-01' AND current_time >= '00:00')",
+    "CHECK (localtimestamp > TIMESTAMP '2020-01-01' AND current_time >= TIME '00:00')",
     "g INT[] GENERATED ALWAYS AS (ARRAY[n, small]) STORED",
+    "g SMALLINT[] GENERATED ALWAYS AS (ARRAY[n, 1]) STORED",
     "g TEXT[] GENERATED ALWAYS AS (string_to_array(label, ' ')) STORED",
     "a STRUCT<n INT>",
     "a STRUCT<n INT, tags TEXT[]> DEFAULT '{\"n\": 1, \"tags\": [\"a\", null]}'",

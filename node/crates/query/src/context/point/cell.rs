@@ -90,10 +90,12 @@ impl Cell {
 
 /// Returns true if a parameter's text has the same meaning in its own type and in the column's.
 fn fits(given: &ColumnType, column: &ColumnType) -> bool {
-    use ColumnType::{Bytes, Date, Interval, Json, Jsonb, List, Numeric, Text, Time, Uuid};
+    use ColumnType::{
+        Bytes, Date, Interval, Json, Jsonb, List, Numeric, Text, Time, Timestamp, TimestampTz, Uuid,
+    };
     match (given, column) {
         (Numeric { .. }, Numeric { .. })
-        | (Text, Uuid | Bytes | Date | Time | Interval)
+        | (Text, Uuid | Bytes | Date | Time | Timestamp | TimestampTz | Interval)
         | (Text | Json | Jsonb, Json | Jsonb) => true,
         (Text, List(item)) => **item == Text || is_integer(item),
         (List(given), List(item)) if **given != Text => fits(given, item),

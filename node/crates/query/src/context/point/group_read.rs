@@ -2,7 +2,6 @@
 
 use alluvium_sql::error::SqlError;
 use alluvium_sql::parser::parameters::Parameter;
-use alluvium_sql::parser::tag::CommandTag;
 use futures::FutureExt;
 
 use super::ValueRows;
@@ -34,10 +33,13 @@ impl CachedPlan {
         if !are_plain_rows(&rows, &plan.schema) {
             return Ok(None);
         }
-        let QueryResult { schema, batches, values, .. } =
-            QueryResult::of_values(&plan.schema, rows, CommandTag::Select, Vec::new());
-        let result = self.result(context, (schema, batches), read.frontier, read.quarantined);
-        Ok(Some(QueryResult { values, ..result }))
+        Ok(Some(self.result_of_values(
+            context,
+            &plan.schema,
+            rows,
+            read.frontier,
+            read.quarantined,
+        )))
     }
 
     /// Runs a linearizable lookup outside a transaction. Returns `None` if it would have to wait,

@@ -57,6 +57,15 @@ impl<'a> From<Execution<'a>> for Reader<'a> {
     }
 }
 
+/// How far a statement can go for a verdict.
+#[derive(Clone, Copy)]
+pub(crate) enum Tester<'a> {
+    /// It cannot wait.
+    Immediate(Reader<'a>),
+    /// It can run a query, and has taken the epoch before it read its rows.
+    Waiting(&'a Context, Epoch),
+}
+
 impl Reader<'_> {
     /// Returns true if the session asks for an error instead of fewer rows.
     fn refuses_policies(self) -> bool {
@@ -73,31 +82,32 @@ impl Reader<'_> {
 impl Policy {
     /// Compiles a condition on the own columns of a stream or table.
     pub fn of_stream(context: &Context, stream: &Arc<Stream>, allowed: &RowsVisible) -> Policy {
+        let origins = Vec::from_iter(stream.definition.schema.is_table().then(|| stream.clone()));
         let name = &stream.definition.name;
-        let mut policy = Policy::of_columns(context, name, &own_columns(stream), allowed);
-        if matches!(policy.test, Some(Test::Planned))
-            && let Some(cache) = VerdictCache::new(context, stream, allowed)
-        {
-            policy.test = Some(Test::Cached(Box::new(cache)));
-        }
-        policy
+        Policy::of_columns(context, name, &own_columns(stream), &origins, allowed)
     }
 
-    /// Compiles a condition on those columns of a relation that its rows will have.
+    /// Compiles a condition on those columns of a relation that its rows will have. `origins` are
+    /// the streams and tables from which those are read.
     pub fn of_columns(
         context: &Context,
         relation: &str,
         columns: &SchemaRef,
+        origins: &[Arc<Stream>],
         allowed: &RowsVisible,
     ) -> Policy {
         if *allowed == RowsVisible::All {
             return Policy::default();
         }
-        let condition = context.row_condition(relation, columns, allowed);
-        Policy {
-            test: Some(condition.map_or(Test::Planned, |it| Test::Row(Box::new(it)))),
-            nulls: vec![Value::Null; columns.fields().len()],
-        }
+        let cached = || {
+            let condition = context.condition(relation, allowed).ok()?;
+            VerdictCache::new(context, condition, columns, origins).map(Box::new)
+        };
+        let test = match context.row_condition(relation, columns, allowed) {
+            Some(condition) => Test::Row(Box::new(condition)),
+            None => cached().map_or(Test::Planned, Test::Cached),
+        };
+        Policy { test: Some(test), nulls: vec![Value::Null; columns.fields().len()] }
     }
 
     pub fn is_unrestricted(&self) -> bool {
@@ -143,14 +153,33 @@ impl Policy {
         epoch: Epoch,
         row: Option<&[Value]>,
     ) -> Option<bool> {
-        let Some(Test::Cached(cache)) = &self.test else {
+        if self.is_immediate() {
             return self.try_test(context.into(), row);
-        };
-        if Reader::from(context).refuses_policies() {
-            return None;
         }
-        let passes = Box::pin(cache.test(context, epoch, row.unwrap_or(&self.nulls))).await?;
-        Some(passes && row.is_some())
+        let verdicts = self.test_each(Tester::Waiting(context, epoch), row.as_slice()).await?;
+        Some(verdicts == [true])
+    }
+
+    /// Returns the verdict on each of some rows, unless one has none.
+    pub async fn test_each(&self, tester: Tester<'_>, rows: &[&[Value]]) -> Option<Vec<bool>> {
+        let reader = match tester {
+            Tester::Immediate(reader) => reader,
+            Tester::Waiting(context, _) => context.into(),
+        };
+        let nulls = [self.nulls.as_slice()];
+        let tested = if rows.is_empty() { &nulls[..] } else { rows };
+        let mut verdicts = match (&self.test, tester) {
+            (Some(Test::Cached(cache)), Tester::Waiting(context, epoch))
+                if !reader.refuses_policies() =>
+            {
+                Box::pin(cache.test(context, epoch, tested)).await?
+            }
+            _ => {
+                tested.iter().map(|row| self.try_test(reader, Some(row))).collect::<Option<_>>()?
+            }
+        };
+        verdicts.truncate(rows.len());
+        Some(verdicts)
     }
 
     /// Like [`Policy::try_test`], for a row that cannot change because it is new or locked.

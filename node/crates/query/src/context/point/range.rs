@@ -141,7 +141,13 @@ impl RangeTemplate {
             return None;
         }
         Some(RangeTemplate {
-            policy: policy_of(context, &query.relation, &names, is_plain)?,
+            policy: policy_of(
+                context,
+                &query.relation,
+                &names,
+                &stored.rows.plan.streams,
+                is_plain,
+            )?,
             relation,
             stored_as: stored.rows.view.id,
             order,
@@ -162,6 +168,7 @@ fn policy_of(
     context: &Context,
     relation: &str,
     names: &ColumnNames,
+    origins: &[Arc<Stream>],
     is_plain: bool,
 ) -> Option<Policy> {
     let rights = context.rights();
@@ -173,8 +180,8 @@ fn policy_of(
     if !rights.sees(relation) || !is_plain || !has_names {
         return None;
     }
-    let policy = Policy::of_columns(context, relation, &columns, &rights.rows(relation));
-    policy.is_immediate().then_some(policy)
+    let policy = Policy::of_columns(context, relation, &columns, origins, &rights.rows(relation));
+    (!policy.is_planned()).then_some(policy)
 }
 
 /// The place of a relation's rows.

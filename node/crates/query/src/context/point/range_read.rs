@@ -17,7 +17,7 @@ use arrow::compute::cast;
 use futures::FutureExt;
 
 use super::ValueRows;
-use super::policy::Reader;
+use super::policy::{Reader, Tester};
 use super::range::{RangeTemplate, Relation, Sorting};
 use crate::context::companions::input_notices;
 use crate::context::plan_cache::CatalogVersion;
@@ -43,6 +43,7 @@ impl RangeTemplate {
         let Some(table) = self.local_rows(context) else { return Ok(None) };
         let Some(range) = self.range(&table, parameters) else { return Ok(None) };
         let Some(limit) = self.limit.bind(parameters) else { return Ok(None) };
+        let tester = Tester::Waiting(context, self.policy.epoch());
 
         // A deletion may belong to the pinned cut, or to the later one at which the copy stands.
         let is_current = || async {
@@ -65,7 +66,7 @@ impl RangeTemplate {
         }
 
         let Some(reading) = self.reading(context, &table, snapshot?) else { return Ok(None) };
-        let Some(result) = self.result(context.into(), &table, &reading, range, limit) else {
+        let Some(result) = self.result(tester, &table, &reading, range, limit).await else {
             return Ok(None);
         };
         let frontiers = table.plan.streams.iter().map(|stream| {
@@ -86,7 +87,10 @@ impl RangeTemplate {
         reader: Reader<'_>,
         parameters: &[Parameter],
     ) -> Option<ValueRows> {
-        let table = self.plain_width.and_then(|_| self.local_rows(context))?;
+        if self.plain_width.is_none() || !self.policy.is_immediate() {
+            return None;
+        }
+        let table = self.local_rows(context)?;
         let streams = &table.plan.streams;
         let cuts = streams.iter().map(|stream| Some((stream.id, context.host.local_cut(stream)?)));
         let floor: Frontiers = cuts.collect::<Option<_>>()?;
@@ -94,7 +98,8 @@ impl RangeTemplate {
         await_deletions(context, &table).now_or_never()?.ok()?;
         let reading = self.reading(context, &table, snapshot)?;
         let range = self.range(&table, parameters)?;
-        let rows = self.values(reader, &table, &reading, range, self.limit.bind(parameters)?)?;
+        let (tester, limit) = (Tester::Immediate(reader), self.limit.bind(parameters)?);
+        let rows = self.values(tester, &table, &reading, range, limit).now_or_never()??;
 
         let mut notices = notices(context, &table, &reading);
         let names = BTreeSet::from_iter(streams.iter().map(|it| it.definition.name.as_str()));
@@ -167,24 +172,24 @@ impl RangeTemplate {
     }
 
     /// Returns the result, unless it is large or has a value that is not plain.
-    fn values(
+    async fn values(
         &self,
-        reader: Reader<'_>,
+        tester: Tester<'_>,
         table: &RowsTable,
         reading: &Reading,
         range: KeyRange,
         limit: usize,
     ) -> Option<Vec<Vec<Value>>> {
         let wanted = if matches!(self.sorting, Sorting::AtRead(_)) { usize::MAX } else { limit };
-        let read = |wanted: usize| {
-            let stored = self.first_rows(table, reading, range.clone(), wanted)?;
-            Some((stored.len(), self.visible(reader, stored)?))
-        };
-        let (mut stored_count, mut rows) = read(wanted)?;
+        let stored = self.first_rows(table, reading, range.clone(), wanted)?;
+        let mut stored_count = stored.len();
+        let mut rows = self.visible(tester, stored).await?;
 
         // Hidden rows do not count towards the limit.
         if stored_count == wanted && rows.len() < wanted {
-            (stored_count, rows) = read(usize::MAX)?;
+            let stored = self.first_rows(table, reading, range, usize::MAX)?;
+            stored_count = stored.len();
+            rows = self.visible(tester, stored).await?;
         }
 
         // A range that goes on beyond the rows that were read must have had all that are wanted.
@@ -220,34 +225,32 @@ impl RangeTemplate {
     }
 
     /// Returns those of some stored rows that the policies show, unless one has no verdict.
-    fn visible(&self, reader: Reader<'_>, stored: Vec<Vec<Value>>) -> Option<Vec<Vec<Value>>> {
+    async fn visible(
+        &self,
+        tester: Tester<'_>,
+        stored: Vec<Vec<Value>>,
+    ) -> Option<Vec<Vec<Value>>> {
         if self.policy.is_unrestricted() {
             return Some(stored);
         }
-        if stored.is_empty() {
-            self.policy.try_test(reader, None)?;
-        }
-        let mut rows = Vec::with_capacity(stored.len());
-        for row in stored {
-            let tested = Vec::from_iter(self.columns.iter().map(|at| row[*at].clone()));
-            if self.policy.try_test(reader, Some(&tested))? {
-                rows.push(row);
-            }
-        }
-        Some(rows)
+        let own = |row: &Vec<Value>| Vec::from_iter(self.columns.iter().map(|at| row[*at].clone()));
+        let tested = Vec::from_iter(stored.iter().map(own));
+        let tested = Vec::from_iter(tested.iter().map(Vec::as_slice));
+        let verdicts = self.policy.test_each(tester, &tested).await?;
+        Some(stored.into_iter().zip(verdicts).filter_map(|(row, it)| it.then_some(row)).collect())
     }
 
     /// Returns the result, unless it is large.
-    fn result(
+    async fn result(
         &self,
-        reader: Reader<'_>,
+        tester: Tester<'_>,
         table: &RowsTable,
         reading: &Reading,
         range: KeyRange,
         limit: usize,
     ) -> Option<QueryResult> {
         if self.plain_width.is_some() {
-            let rows = self.values(reader, table, reading, range.clone(), limit)?;
+            let rows = self.values(tester, table, reading, range.clone(), limit).await?;
             if are_plain_rows(&rows, &self.schema) {
                 return Some(QueryResult::of_values(
                     &self.schema,

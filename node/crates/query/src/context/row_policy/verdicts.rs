@@ -10,7 +10,6 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
-use alluvium_core::meta::access::RowsVisible;
 use alluvium_core::stream::{Frontier, Stream};
 use alluvium_dataflow::maintainer::ends;
 use alluvium_formats::value::{Value, batch_of, row_format};
@@ -20,7 +19,7 @@ use arrow::datatypes::SchemaRef;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::condition::Condition;
-use super::filter::{RowFilter, own_columns};
+use super::filter::RowFilter;
 use super::subqueries;
 use crate::context::Context;
 use crate::host::Freshness;
@@ -35,11 +34,11 @@ const ENTRY_BYTES: usize = 48;
 #[derive(Debug)]
 pub(crate) struct VerdictCache {
     condition: Condition,
-    /// The own columns of the tested relation, all nullable.
+    /// The columns of the tested rows, all nullable.
     columns: SchemaRef,
     /// The indices of those that the condition reads.
     read: Vec<usize>,
-    /// The sources, and then the tested table. A cut of them all has each transaction whole.
+    /// The sources, and then the origins. A cut of them all has each transaction whole.
     pinned: Vec<Arc<Stream>>,
     source_count: usize,
     /// Is set by the first query, to true if a function such as `now()` can change a verdict.
@@ -62,8 +61,13 @@ struct KnownVerdicts {
 
 impl VerdictCache {
     /// Returns `None` unless the condition has sources, and only a write can change them.
-    pub fn new(context: &Context, stream: &Arc<Stream>, allowed: &RowsVisible) -> Option<Self> {
-        let condition = context.condition(&stream.definition.name, allowed).ok()?;
+    /// `origins` are the streams and tables from which the tested rows are read.
+    pub fn new(
+        context: &Context,
+        condition: Condition,
+        columns: &SchemaRef,
+        origins: &[Arc<Stream>],
+    ) -> Option<Self> {
         let mut references = condition.reads.clone();
         context.for_policies().policies(&context.rights(), &mut references).ok()?;
         let names = references.iter().map(table_of).collect::<Option<BTreeSet<_>>>()?;
@@ -75,10 +79,11 @@ impl VerdictCache {
         });
         let mut pinned = sources.collect::<Option<Vec<_>>>().filter(|all| !all.is_empty())?;
         let source_count = pinned.len();
-        if stream.definition.schema.is_table() && !names.contains(&stream.definition.name) {
-            pinned.push(Arc::clone(stream));
+        let origins = BTreeSet::from_iter(origins.iter().map(|it| it.definition.name.clone()));
+        for name in origins.difference(&names) {
+            pinned.push(Arc::clone(catalog.get(name)?));
         }
-        let columns = nullable(own_columns(stream).fields());
+        let columns = nullable(columns.fields());
         Some(VerdictCache {
             read: condition.columns_read(&columns),
             condition,
@@ -94,9 +99,14 @@ impl VerdictCache {
         self.known.lock().epoch
     }
 
-    /// Returns the verdict on a row that was read during `epoch`. Returns `None` if that has ended,
-    /// and after an error.
-    pub async fn test(&self, context: &Context, epoch: Epoch, row: &[Value]) -> Option<bool> {
+    /// Returns the verdicts on rows that were read during `epoch`. Returns `None` if that has
+    /// ended, and after an error.
+    pub async fn test(
+        &self,
+        context: &Context,
+        epoch: Epoch,
+        rows: &[&[Value]],
+    ) -> Option<Vec<bool>> {
         // A subquery sees the writes of its own transaction, which no frontier shows.
         let sources = &self.pinned[..self.source_count];
         let transaction = context.transaction.as_ref();
@@ -106,18 +116,19 @@ impl VerdictCache {
             return None;
         }
 
-        let key = self.key(context, row)?;
+        let keys = rows.iter().map(|row| self.key(context, row)).collect::<Option<Vec<_>>>()?;
         let frontiers = self.frontiers(context).await?;
-        let known = self.within(epoch, frontiers)?.by_key.get(&key).copied();
+        let known = self.within(epoch, frontiers)?.all_of(&keys);
         if known.is_some() {
             return known;
         }
 
         // The query belongs to the epoch if a later cut does.
-        let verdict = Box::pin(self.query(context, row)).await?;
+        let verdicts = Box::pin(self.query(context, rows)).await?;
         let frontiers = self.frontiers(context).await?;
-        self.within(epoch, frontiers)?.insert(key, verdict);
-        Some(verdict)
+        let mut known = self.within(epoch, frontiers)?;
+        keys.into_iter().zip(&verdicts).for_each(|(key, verdict)| known.insert(key, *verdict));
+        Some(verdicts)
     }
 
     /// Encodes all that a verdict depends on during an epoch, unless a value has no encoding.
@@ -157,8 +168,8 @@ impl VerdictCache {
         (known.epoch == epoch).then_some(known)
     }
 
-    /// Tests a row as the general path does. Returns `None` if the verdict must not be kept.
-    async fn query(&self, context: &Context, row: &[Value]) -> Option<bool> {
+    /// Tests rows as the general path does. Returns `None` if the verdicts must not be kept.
+    async fn query(&self, context: &Context, rows: &[&[Value]]) -> Option<Vec<bool>> {
         let filter = RowFilter::new(context, self.condition.clone(), &self.columns).await.ok()?;
         if self.is_volatile.get().is_none() {
             let (.., plan) = filter.plan_without_rows().await.ok()?;
@@ -168,15 +179,19 @@ impl VerdictCache {
         if self.is_volatile.get() == Some(&true) {
             return None;
         }
-        let rows = batch_of(&self.columns, &[row]).ok()?;
-        Some(filter.passes(&rows).await.ok()?.value(0))
+        let rows = batch_of(&self.columns, rows).ok()?;
+        Some(filter.passes(&rows).await.ok()?.values().iter().collect())
     }
 }
 
 impl KnownVerdicts {
+    fn all_of(&self, keys: &[Vec<u8>]) -> Option<Vec<bool>> {
+        keys.iter().map(|key| self.by_key.get(key).copied()).collect()
+    }
+
     fn insert(&mut self, key: Vec<u8>, verdict: bool) {
         let bytes = key.capacity() + ENTRY_BYTES;
-        if BYTES_MAX < bytes {
+        if BYTES_MAX < bytes || self.by_key.contains_key(&key) {
             return;
         }
         if BYTES_MAX < self.bytes + bytes {

@@ -21,8 +21,9 @@ use arrow::datatypes::DataType;
 use datafusion::common::ScalarValue;
 use datafusion::common::tree_node::{Transformed, TransformedResult};
 use datafusion::error::Result;
-use datafusion::logical_expr::{Expr, LogicalPlan, Operator, binary_expr, ident};
+use datafusion::logical_expr::{Expr, Filter, LogicalPlan, Operator, binary_expr, ident, utils};
 use datafusion::physical_expr::expressions::{BinaryExpr, Column, Literal, NotExpr};
+use datafusion::physical_expr::utils::collect_columns;
 use datafusion::physical_expr::{PhysicalExpr, conjunction, split_conjunction};
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::FilterExec;
@@ -37,6 +38,8 @@ use super::lookup_group::GroupPlan;
 pub(crate) struct Lookup {
     definition: Arc<Definition>,
     compared: Vec<Compared>,
+    /// The conditions of the view's `HAVING`. They read no key, so no value can simplify them.
+    having: Vec<Arc<dyn PhysicalExpr>>,
     /// The way to read the result without a batch, if it is one group.
     pub group: Option<GroupPlan>,
 }
@@ -62,27 +65,39 @@ pub(crate) struct Planned<'a> {
 impl Lookup {
     /// Returns `None` unless the plan is certain to be the same for other values.
     pub(crate) fn of(sql: &str, parameters: &[Parameter], planned: &Planned<'_>) -> Option<Lookup> {
-        if !compares_parameters(sql)
-            || !filters_once(planned.logical)
-            || converts_text(planned.logical, parameters)
-        {
+        if !compares_parameters(sql) || converts_text(planned.logical, parameters) {
             return None;
         }
+        let filters = filters(planned.logical)?;
+        let (own, of_view) = filters.split_first()?;
+        let is_key = |name: &str| planned.definition.groups.iter().any(|key| key.name == name);
+        if of_view.iter().any(|filter| reads_column(&filter.input, &filter.predicate, &is_key)) {
+            return None;
+        }
+
+        // Under a `HAVING`, the statement must compare keys only.
         let filter = only_filter(planned.physical).filter(|filter| filter.fetch().is_none())?;
-        let parts = split_conjunction(filter.predicate()).into_iter();
+        let parts = split_conjunction(filter.predicate()).into_iter().cloned();
+        let (parts, having): (Vec<_>, Vec<_>) = parts.partition(|part| {
+            of_view.is_empty() || collect_columns(part).iter().any(|column| is_key(column.name()))
+        });
+        if !of_view.is_empty() && parts.len() != utils::split_conjunction(&own.predicate).len() {
+            return None;
+        }
         let compared: Vec<Compared> =
-            parts.map(|part| Compared::of(part, parameters)).collect::<Option<_>>()?;
+            parts.iter().map(|part| Compared::of(part, parameters)).collect::<Option<_>>()?;
         let used: BTreeSet<usize> = compared.iter().map(|part| part.parameter).collect();
         if used.len() != compared.len() || used.len() != parameters.len() {
             return None;
         }
         let names = Vec::from_iter(compared.iter().map(|part| part.column.name()));
         let group = GroupPlan::of(planned.definition, planned.physical.as_ref(), &names);
-        let lookup = Lookup { definition: Arc::clone(planned.definition), compared, group };
+        let group = group.filter(|_| having.is_empty());
+        let lookup = Lookup { definition: Arc::clone(planned.definition), compared, having, group };
 
         // Verify that binding the original values reproduces the original predicate and selection.
         let values = lookup.values(parameters)?;
-        let is_same = lookup.predicate(&values).eq(filter.predicate())
+        let is_same = lookup.comparisons(&values).eq(parts)
             && lookup.selection(&values, planned.selection)? == *planned.selection;
         is_same.then_some(lookup)
     }
@@ -96,7 +111,8 @@ impl Lookup {
     ) -> Option<(LookupPredicate, Selection)> {
         let values = self.values(parameters)?;
         let selection = self.selection(&values, selection)?;
-        Some((LookupPredicate(self.predicate(&values)), selection))
+        let predicate = conjunction(self.comparisons(&values).chain(self.having.iter().cloned()));
+        Some((LookupPredicate(predicate), selection))
     }
 
     /// Returns the value that each column is compared with.
@@ -105,8 +121,8 @@ impl Lookup {
         self.compared.iter().map(value).collect()
     }
 
-    fn predicate(&self, values: &[ScalarValue]) -> Arc<dyn PhysicalExpr> {
-        conjunction(self.compared.iter().zip(values).map(|(part, value)| part.equals(value)))
+    fn comparisons(&self, values: &[ScalarValue]) -> impl Iterator<Item = Arc<dyn PhysicalExpr>> {
+        self.compared.iter().zip(values).map(|(part, value)| part.equals(value))
     }
 
     /// Returns the groups to read, with the columns of another selection.
@@ -183,6 +199,10 @@ fn equality(part: &Arc<dyn PhysicalExpr>) -> Option<(&Column, ScalarValue)> {
 pub fn value_of(parameter: &Parameter, data_type: &DataType) -> Option<ScalarValue> {
     let text = parameter.text.as_deref()?;
     let own = match parameter.column_type {
+        ColumnType::Text if data_type.is_temporal() => {
+            let value = time::value_in_any_zone(text, data_type);
+            return value.filter(|value| value.data_type() == *data_type);
+        }
         ColumnType::Text => {
             // Leave characters that may be escaped in a string literal to the planner.
             let is_plain = data_type.is_string() && !text.contains(['\'', '\\', '\0']);
@@ -274,21 +294,40 @@ pub fn compares_parameters(sql: &str) -> bool {
     before.iter().all(selects) && conditions.split(|token| is_word(token, "AND")).all(compares)
 }
 
-/// Returns true if the plan is a scan with projections and exactly one filter, the statement's own.
-fn filters_once(mut plan: &LogicalPlan) -> bool {
-    let mut filters = 0;
+/// Returns the filters of a scan that has only filters and projections above it. The statement's
+/// own comes first.
+fn filters(mut plan: &LogicalPlan) -> Option<Vec<&Filter>> {
+    let mut filters = Vec::new();
     loop {
         plan = match plan {
             LogicalPlan::Projection(projection) => &projection.input,
             LogicalPlan::SubqueryAlias(alias) => &alias.input,
             LogicalPlan::Filter(filter) => {
-                filters += 1;
+                filters.push(filter);
                 &filter.input
             }
-            LogicalPlan::TableScan(scan) => return filters == 1 && scan.filters.is_empty(),
-            _ => return false,
+            LogicalPlan::TableScan(scan) => return scan.filters.is_empty().then_some(filters),
+            _ => return None,
         };
     }
+}
+
+/// Returns true if an expression over the rows of `plan` depends on a wanted column of its scan.
+fn reads_column(plan: &LogicalPlan, expr: &Expr, is_wanted: &dyn Fn(&str) -> bool) -> bool {
+    expr.column_refs().into_iter().any(|column| {
+        let Ok(index) = plan.schema().index_of_column(column) else { return true };
+        let mut source = plan;
+        loop {
+            source = match source {
+                LogicalPlan::SubqueryAlias(alias) => &alias.input,
+                LogicalPlan::Filter(filter) => &filter.input,
+                LogicalPlan::Projection(projection) => {
+                    return reads_column(&projection.input, &projection.expr[index], is_wanted);
+                }
+                scan => return is_wanted(scan.schema().field(index).name()),
+            };
+        }
+    })
 }
 
 /// Returns true if a text may be compared with a UUID or JSON, which have several spellings.

@@ -7,10 +7,12 @@ use cluster_fuzz::Target;
 use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
 
 /// Statements, and their texts with placeholders.
-const CASES: [(&str, Option<&str>); 8] = [
+const CASES: [(&str, Option<&str>); 10] = [
     ("UPDATE t1 SET a = a + -12 WHERE k=3;", Some("UPDATE t1 SET a = a + $1 WHERE k=$2;")),
     ("update t set a = a -1, b = b - -2", Some("update t set a = a -$1, b = b - $2")),
     ("INSERT INTO \"t 1\" VALUES (-1,'é 2', '')", Some("INSERT INTO \"t 1\" VALUES ($1,$2, $3)")),
+    ("SELECT date, DATE '2026-01-31', dates 'a'", Some("SELECT date, $1, dates $2")),
+    ("SELECT TIMESTAMP 'a''b'", None),
     ("SELECT 1.5", None),
     ("SELECT x'0f'", None),
     ("SELECT 'a''b'", None),
@@ -41,10 +43,16 @@ fn literals() {
             let value = parameter.text.clone().unwrap();
             match parameter.column_type {
                 ColumnType::Text => vec![Token::SingleQuotedString(value)],
-                _ => tokens(&value).unwrap(),
+                ColumnType::BigInt => tokens(&value).unwrap(),
+                _ => tokens(&format!("{} '{value}'", parameter.column_type)).unwrap(),
             }
         };
-        let restored = tokens(&text).map(|all| Vec::from_iter(all.into_iter().flat_map(restore)));
-        assert_eq!(restored, tokens(&sql), "{text}");
+        let folded = |token: Token| match token {
+            Token::Word(word) if word.quote_style.is_none() => word.value.to_ascii_uppercase(),
+            other => format!("{other:?}"),
+        };
+        let restored = tokens(&text).map(|all| all.into_iter().flat_map(restore).map(folded));
+        let original = tokens(&sql).map(|all| all.into_iter().map(folded));
+        assert_eq!(restored.map(Vec::from_iter), original.map(Vec::from_iter), "{text}");
     });
 }
