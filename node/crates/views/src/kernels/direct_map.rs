@@ -6,6 +6,7 @@
 //!
 //! Invariant: rows with the same number have the same key.
 
+use std::hint::select_unpredictable;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
@@ -18,6 +19,12 @@ const SLOT_BITS: u32 = 20;
 
 /// The number of slots. Beyond this many groups, keys only evict each other.
 pub const SLOTS: usize = 1 << SLOT_BITS;
+
+/// From this many groups on, the map no longer fits into a core's own cache.
+const LARGE_MIN: usize = 1 << 14;
+
+/// Stands for the number of a key that has none yet.
+const UNKNOWN: usize = usize::MAX;
 
 /// A direct-mapped cache from integer keys to group numbers.
 #[derive(Debug)]
@@ -76,13 +83,16 @@ impl DirectMap {
         Arc::new(keys)
     }
 
-    fn number_all<T: Copy + Into<i64>>(
+    fn number_all<T: Copy + Ord + Into<i64>>(
         &mut self,
         keys: &[T],
         nulls: Option<&NullBuffer>,
         numbers: &mut Vec<usize>,
     ) {
-        match nulls {
+        match nulls.filter(|nulls| nulls.null_count() != 0) {
+            None if LARGE_MIN <= self.count() && !keys.is_sorted() => {
+                self.number_scattered(keys, numbers);
+            }
             None => numbers.extend(keys.iter().map(|&key| self.number_of(key.into()))),
             Some(nulls) => numbers.extend(keys.iter().zip(nulls).map(|(&key, is_valid)| {
                 if is_valid { self.number_of(key.into()) } else { self.number_of_null() }
@@ -90,11 +100,25 @@ impl DirectMap {
         }
     }
 
+    /// Numbers keys whose slots are far apart. The first two passes do not branch on what they
+    /// read, so the CPU waits for the memory of many rows at once.
+    fn number_scattered<T: Copy + Into<i64>>(&mut self, keys: &[T], numbers: &mut Vec<usize>) {
+        numbers.extend(keys.iter().map(|&key| self.slots[slot_of(key.into())] as usize));
+        let null = self.null.unwrap_or(UNKNOWN);
+        for (number, &key) in numbers.iter_mut().zip(keys) {
+            let is_known = (self.keys.get(*number) == Some(&key.into())) & (*number != null);
+            *number = select_unpredictable(is_known, *number, UNKNOWN);
+        }
+        for (number, &key) in numbers.iter_mut().zip(keys) {
+            if *number == UNKNOWN {
+                *number = self.number_of(key.into());
+            }
+        }
+    }
+
     #[inline]
     fn number_of(&mut self, key: i64) -> usize {
-        let bits = key.cast_unsigned();
-        let shift = (bits >> SLOT_BITS).wrapping_mul(SCATTER) >> (u64::BITS - SLOT_BITS);
-        let slot = &mut self.slots[bits.wrapping_add(shift) as usize % SLOTS];
+        let slot = &mut self.slots[slot_of(key)];
         let known = *slot as usize;
         if self.keys.get(known) == Some(&key) && self.null != Some(known) {
             return known;
@@ -111,6 +135,13 @@ impl DirectMap {
             self.keys.len() - 1
         })
     }
+}
+
+#[inline]
+fn slot_of(key: i64) -> usize {
+    let bits = key.cast_unsigned();
+    let shift = (bits >> SLOT_BITS).wrapping_mul(SCATTER) >> (u64::BITS - SLOT_BITS);
+    bits.wrapping_add(shift) as usize % SLOTS
 }
 
 #[cfg(test)]
@@ -137,6 +168,17 @@ mod tests {
         for first in 0..3 {
             assert_eq!(numbered(&mut map, &Int32Array::from(keys[first..].to_vec())), 4);
         }
+    }
+
+    #[test]
+    fn a_large_map_finds_its_keys_and_takes_no_zero_for_null() {
+        let mut map = DirectMap::new(&DataType::Int64);
+        let first = [None].into_iter().chain((1..=LARGE_MIN as i64).map(Some));
+        let mut numbers = Vec::new();
+        map.number(&Int64Array::from_iter(first), &mut numbers);
+        map.number(&Int64Array::from(vec![7, 0, -1, 0, 3, -1]), &mut numbers);
+        let (zero, negative) = (LARGE_MIN + 1, LARGE_MIN + 2);
+        assert_eq!(numbers, [7, zero, negative, zero, 3, negative]);
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //!
 //! Invariant: the result for a row is the predicate's result for its string.
 
+use std::hint::select_unpredictable;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use arrow::array::{Array, ArrayRef, BooleanArray, StringViewArray, UInt32Array};
@@ -97,11 +98,9 @@ impl PredicateCache {
             }
         }
         self.give_back(cache);
-        let yes = BooleanBuffer::collect_bool(texts.len(), |row| outcomes[row] == Outcome::Yes);
-        let known = |row: usize| outcomes[row] != Outcome::Null;
-        let nulls = outcomes
-            .contains(&Outcome::Null)
-            .then(|| NullBuffer::new(BooleanBuffer::collect_bool(texts.len(), known)));
+        let yes = mask_of(&outcomes, |outcome| outcome == Outcome::Yes);
+        let known = NullBuffer::new(mask_of(&outcomes, |outcome| outcome != Outcome::Null));
+        let nulls = (known.null_count() != 0).then_some(known);
         Ok(BooleanArray::new(yes, nulls))
     }
 
@@ -120,6 +119,10 @@ impl PredicateCache {
         }
         idle.push(cache);
     }
+}
+
+fn mask_of(outcomes: &[Outcome], is_set: impl Fn(Outcome) -> bool) -> BooleanBuffer {
+    BooleanBuffer::collect_bool(outcomes.len(), |row| is_set(outcomes[row]))
 }
 
 impl Outcome {
@@ -149,30 +152,31 @@ impl BufferCache {
     }
 
     fn look_up(&mut self, texts: &StringViewArray) -> Lookup {
-        let mut outcomes = vec![Outcome::Unknown; texts.len()];
+        // This pass does not branch on what a slot holds, which the CPU could not predict.
+        let views: &[u128] = texts.views();
+        let mut outcomes = Vec::from_iter(views.iter().map(|view| self.outcome(*view)));
+        if let Some(nulls) = texts.nulls() {
+            (!nulls.inner()).set_indices().for_each(|row| outcomes[row] = Outcome::Null);
+        }
+
+        // Each new string claims its slot, so that it is evaluated once.
         let (mut misses, mut repeats) = (Vec::new(), Vec::new());
-        let nulls = texts.nulls();
-        for ((row, &view), outcome) in (0..).zip(texts.views().iter()).zip(&mut outcomes) {
-            if nulls.is_some_and(|nulls| nulls.is_null(row as usize)) {
-                *outcome = Outcome::Null;
-                continue;
-            }
+        let unknown = mask_of(&outcomes, |outcome| outcome == Outcome::Unknown);
+        for row in unknown.set_indices_u32() {
+            let view = views[row as usize];
             let Some((slot, text)) = self.slot(view) else {
                 misses.push(row);
                 continue;
             };
             let held = self.slots[slot];
-            let known = Outcome::from_bits(held);
-            if held & !OUTCOME_BITS != text {
-                misses.push(row);
-                // Never evict a string that awaits evaluation: later rows rely on its slot.
-                if held == 0 || known != Outcome::Unknown {
-                    self.slots[slot] = text;
-                }
-            } else if known == Outcome::Unknown {
+            if held == text {
                 repeats.push(row);
-            } else {
-                *outcome = known;
+                continue;
+            }
+            misses.push(row);
+            // Never evict a string that awaits evaluation: later rows rely on its slot.
+            if held == 0 || Outcome::from_bits(held) != Outcome::Unknown {
+                self.slots[slot] = text;
             }
         }
         Lookup { outcomes, misses, repeats }
@@ -186,8 +190,11 @@ impl BufferCache {
         }
     }
 
+    #[inline]
     fn outcome(&self, view: u128) -> Outcome {
-        self.slot(view).map_or(Outcome::Unknown, |(slot, _)| Outcome::from_bits(self.slots[slot]))
+        let Some((slot, text)) = self.slot(view) else { return Outcome::Unknown };
+        let bits = self.slots[slot] ^ text;
+        Outcome::from_bits(select_unpredictable(bits <= OUTCOME_BITS, bits, 0))
     }
 
     /// Returns the slot index and tag of a string, or `None` if it has no code.

@@ -5,6 +5,7 @@
 //!
 //! Invariant: rows have the same number if and only if they have the same string.
 
+use std::hint::select_unpredictable;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, MAX_INLINE_VIEW_LEN, StringViewArray};
@@ -37,27 +38,28 @@ pub struct TextMap {
     /// The tag and the number for each of their codes. It is empty until that pays.
     codes: Vec<(u32, u32)>,
     table: GroupTable,
-    /// Grows when numbering restarts. It starts at 1, so that empty slots never match.
-    era: u64,
+    /// True once a string was too long to be inline.
+    has_long: bool,
 }
 
-/// A short string and its group number, valid only in the era in which it was written.
-#[derive(Clone, Copy, Debug, Default)]
+/// A short string and its group number.
+#[derive(Clone, Copy, Debug)]
 struct Slot {
     view: u128,
-    era: u64,
     number: u32,
 }
+
+const EMPTY: Slot = Slot { view: 0, number: UNKNOWN };
 
 impl Default for TextMap {
     fn default() -> TextMap {
         TextMap {
-            slots: vec![Slot::default(); 1 << SLOT_BITS],
+            slots: vec![EMPTY; 1 << SLOT_BITS],
             dictionary: Dictionary::default(),
             dictionary_rows: 0,
             codes: Vec::new(),
             table: GroupTable::of_bytes(),
-            era: 1,
+            has_long: false,
         }
     }
 }
@@ -69,13 +71,22 @@ impl TextMap {
 
         // This pass changes no cache and calls nothing, so the CPU can overlap the reads of rows.
         numbers.clear();
-        numbers.extend(texts.views().iter().map(|view| self.cached(*view) as usize));
+        let views = texts.views().iter();
+        if self.has_long {
+            numbers.extend(views.map(|view| self.cached(*view) as usize));
+        } else {
+            let slots = &self.slots[..1 << SLOT_BITS];
+            numbers.extend(views.map(|view| slots[slot_of(*view)].number_of(*view) as usize));
+        }
 
         if let Some(nulls) = texts.nulls().filter(|nulls| nulls.null_count() != 0) {
             let null = self.table.intern_key(NULL) as usize;
             for row in (!nulls.inner()).set_indices() {
                 numbers[row] = null;
             }
+        }
+        if !numbers.contains(&(UNKNOWN as usize)) {
+            return;
         }
         for (row, number) in numbers.iter_mut().enumerate() {
             if *number == UNKNOWN as usize {
@@ -99,7 +110,7 @@ impl TextMap {
     /// Returns the key of each group and restarts numbering at 0.
     pub fn take(&mut self) -> ArrayRef {
         let table = std::mem::replace(&mut self.table, GroupTable::of_bytes());
-        self.era += 1;
+        self.slots.fill(EMPTY);
         self.codes.clear();
         self.dictionary_rows = 0;
         let texts = (0..).take(table.len()).map(|slot| str::from_utf8(table.key_bytes(slot)).ok());
@@ -126,8 +137,7 @@ impl TextMap {
     #[inline(always)]
     fn cached(&self, view: u128) -> u32 {
         if is_inline(view) {
-            let slot = &self.slots[slot_of(view)];
-            return if slot.view == view && slot.era == self.era { slot.number } else { UNKNOWN };
+            return self.slots[slot_of(view)].number_of(view);
         }
         let Some((code, tag)) = self.dictionary.code(view) else { return UNKNOWN };
         match self.codes.get(code) {
@@ -144,14 +154,23 @@ impl TextMap {
             return known;
         }
         let number = self.table.intern_key(texts.value(row).as_bytes());
+        self.has_long |= !is_inline(view);
         if is_inline(view) {
-            self.slots[slot_of(view)] = Slot { view, era: self.era, number };
+            self.slots[slot_of(view)] = Slot { view, number };
         } else if let Some((code, tag)) = self.dictionary.code(view)
             && let Some(entry) = self.codes.get_mut(code)
         {
             *entry = (tag, number);
         }
         number
+    }
+}
+
+impl Slot {
+    /// Returns the number of a string, or [`UNKNOWN`] if the slot has another.
+    #[inline]
+    fn number_of(&self, view: u128) -> u32 {
+        select_unpredictable(self.view == view, self.number, UNKNOWN)
     }
 }
 
@@ -164,8 +183,9 @@ fn is_inline(view: u128) -> bool {
 #[inline]
 fn slot_of(view: u128) -> usize {
     let (low, high) = (view as u64, (view >> u64::BITS) as u64);
-    let product = (low.wrapping_mul(SCATTER) ^ high).wrapping_mul(SCATTER);
-    ((product ^ product >> 32).wrapping_mul(SCATTER) >> (u64::BITS - SLOT_BITS)) as usize
+    let product = u128::from(low ^ 0x2436_a88f_3d1c_0b57) * u128::from(high ^ SCATTER);
+    let folded = product as u64 ^ (product >> u64::BITS) as u64;
+    (folded.wrapping_mul(SCATTER) >> (u64::BITS - SLOT_BITS)) as usize
 }
 
 #[cfg(test)]

@@ -143,7 +143,7 @@ impl AggregateUDFImpl for Total {
             (Kind::NarrowDecimals | Kind::WideDecimals, true) => {
                 Distinct::<Decimal128Type>::boxed(finish)
             }
-            (Kind::Integers, _) => Box::new(Single::<Int64Type, Decimal128Type>::new(finish)),
+            (Kind::Integers, _) => Box::new(Single::of_integers(finish)),
             (Kind::NarrowDecimals, _) => {
                 Box::new(Single::<Decimal128Type, Decimal128Type>::new(finish))
             }

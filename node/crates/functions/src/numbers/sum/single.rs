@@ -3,14 +3,15 @@
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::Hash;
-use std::marker::PhantomData;
 use std::sync::Arc;
 
 use arrow::array::{
     Array, ArrayRef, ArrowNativeTypeOp, AsArray, Decimal256Array, Float64Array, PrimitiveArray,
 };
 use arrow::compute::sum;
-use arrow::datatypes::{ArrowPrimitiveType, Float64Type, UInt64Type, i256};
+use arrow::datatypes::{
+    ArrowPrimitiveType, Decimal128Type, Float64Type, Int64Type, UInt64Type, i256,
+};
 use datafusion::common::utils::SingleRowListArrayBuilder;
 use datafusion::common::{Result, ScalarValue, internal_err};
 use datafusion::logical_expr::Accumulator;
@@ -23,17 +24,39 @@ fn result(finish: &Finish, total: &dyn Array, count: u64) -> Result<ScalarValue>
 
 /// Adds values of type `T` into a total of type `S`.
 #[derive(Debug)]
-pub(super) struct Single<T, S: ArrowPrimitiveType> {
+pub(super) struct Single<T: ArrowPrimitiveType, S: ArrowPrimitiveType> {
     finish: Finish,
     total: S::Native,
     /// The number of values. For a sum of merged states, it only tells whether there are any.
     count: u64,
-    values: PhantomData<fn(T)>,
+    /// Adds exact values, none of which is null.
+    add_all: fn(&[T::Native]) -> S::Native,
+}
+
+impl Single<Int64Type, Decimal128Type> {
+    pub(super) fn of_integers(finish: Finish) -> Self {
+        Single { add_all: add_halves, ..Single::new(finish) }
+    }
+}
+
+/// Adds the upper and the lower halves of integers separately, which the CPU does for several at
+/// once. Neither total can overflow within a chunk.
+fn add_halves(values: &[i64]) -> i128 {
+    let totals = values.chunks(1 << 30).map(|chunk| {
+        let (upper, lower) = chunk.iter().fold((0_i64, 0_i64), |(upper, lower), value| {
+            (upper.wrapping_add(value >> 32), lower.wrapping_add(value & 0xffff_ffff))
+        });
+        (i128::from(upper) << 32) + i128::from(lower)
+    });
+    totals.sum()
 }
 
 impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType<Native: From<T::Native>>> Single<T, S> {
     pub(super) fn new(finish: Finish) -> Single<T, S> {
-        Single { finish, total: S::Native::ZERO, count: 0, values: PhantomData }
+        let add_all = |values: &[T::Native]| {
+            values.iter().fold(S::Native::ZERO, |total, value| total.add_wrapping((*value).into()))
+        };
+        Single { finish, total: S::Native::ZERO, count: 0, add_all }
     }
 
     fn total(&self) -> PrimitiveArray<S> {
@@ -41,14 +64,14 @@ impl<T: ArrowPrimitiveType, S: ArrowPrimitiveType<Native: From<T::Native>>> Sing
     }
 
     /// Returns the total and the number of the values in a batch.
-    fn of_batch(values: &ArrayRef) -> (S::Native, u64) {
+    fn of_batch(&self, values: &ArrayRef) -> (S::Native, u64) {
         let add = |total: S::Native, value: T::Native| total.add_wrapping(value.into());
         let (zero, values) = (S::Native::ZERO, values.as_primitive::<T>());
         let total = match values.nulls() {
             // Arrow's kernel adds several floats at once.
             _ if T::DATA_TYPE.is_floating() => sum(values).map_or(zero, Into::into),
             Some(nulls) => nulls.valid_indices().map(|row| values.value(row)).fold(zero, add),
-            None => values.values().iter().copied().fold(zero, add),
+            None => (self.add_all)(values.values()),
         };
         (total, (values.len() - values.null_count()) as u64)
     }
@@ -60,13 +83,13 @@ where
     S: ArrowPrimitiveType<Native: From<T::Native>> + Debug,
 {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let (total, count) = Self::of_batch(&values[0]);
+        let (total, count) = self.of_batch(&values[0]);
         (self.total, self.count) = (self.total.add_wrapping(total), self.count + count);
         Ok(())
     }
 
     fn retract_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let (total, count) = Self::of_batch(&values[0]);
+        let (total, count) = self.of_batch(&values[0]);
         (self.total, self.count) = (self.total.sub_wrapping(total), self.count - count);
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Exact distinct counts per group, for values that fit in 64 bits.
 //!
 //! [`DistinctValues`] stores the `(group, value)` pairs of all groups in one flat set. A large set
-//! is partitioned by hash into many small tables, each with a short insert queue. The table being
+//! is partitioned by hash into many small tables, each with an insert queue. The table being
 //! filled then stays in the CPU cache, whereas one large table would miss on every insert.
 //!
 //! Invariants: each pair is counted once, a group's count equals its number of pairs, and the

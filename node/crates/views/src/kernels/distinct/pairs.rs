@@ -9,8 +9,12 @@ use super::lets;
 const SINGLE_MAX: usize = 16 << 10;
 /// The base-2 logarithm of the number of tables in a large set.
 const SPLIT_BITS: u32 = 8;
-/// The length of a table's insert queue.
+/// The least length of a table's insert queue.
 const QUEUE: usize = 128;
+
+/// A larger table has one place in its queue for this many buckets. Draining it then uses most
+/// cache lines and pages of the table several times.
+const BUCKETS_PER_QUEUED: usize = 4;
 /// The group number that marks an empty bucket.
 const FREE: u32 = u32::MAX;
 
@@ -102,7 +106,7 @@ impl Pairs {
         }
         let table = &mut self.tables[(hash(pair) >> (64 - SPLIT_BITS)) as usize];
         table.queue.push(pair);
-        if table.queue.len() == QUEUE {
+        if QUEUE.max(table.buckets.len() / BUCKETS_PER_QUEUED) <= table.queue.len() {
             self.len += table.drain(&mut self.counts);
         }
     }
