@@ -1,10 +1,10 @@
 //! Faster evaluation of filters over segments.
 //!
 //! For `a AND b`, DataFusion copies all columns of the rows that pass `a` before it evaluates `b`.
-//! That costs more than comparing numbers. Numeric comparisons therefore move into their own
-//! filter, which evaluates each of them on every row. The remaining predicates see only the rows
-//! that pass it. A date that is compared with a timestamp, as in `day < DATE '…' + INTERVAL '…'`,
-//! is compared with a date instead of being converted.
+//! That costs more than comparing numbers or [short texts](ListedTexts). Such comparisons therefore
+//! move into their own filter, which evaluates each of them on every row. The remaining predicates
+//! see only the rows that pass it. A date that is compared with a timestamp, as in
+//! `day < DATE '…' + INTERVAL '…'`, is compared with a date instead of being converted.
 //!
 //! Invariant: results equal DataFusion's. Only expressions that cannot fail are evaluated on
 //! additional rows.
@@ -28,6 +28,8 @@ use datafusion::physical_optimizer::PhysicalOptimizerRule;
 use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 
+use super::as_planned::AsPlannedExec;
+use super::listed_texts::ListedTexts;
 use crate::scan::table::reads_segments;
 
 type Plan = Arc<dyn ExecutionPlan>;
@@ -52,7 +54,12 @@ impl PhysicalOptimizerRule for FastExpressions {
         }
         plan.transform_up(|plan| {
             let changed = plan.downcast_ref().map(comparisons_first).transpose()?.flatten();
-            Ok(changed.map_or(Transformed::no(plan), Transformed::yes))
+            let Some(changed) = changed else { return Ok(Transformed::no(plan)) };
+
+            // A window may rely on a column being constant, which the new filter does not show.
+            let has_equalities = !plan.properties().equivalence_properties().eq_group().is_empty();
+            let kept = has_equalities.then(|| AsPlannedExec::in_place_of(&plan, changed.clone()));
+            Ok(Transformed::yes(kept.unwrap_or(changed)))
         })
         .data()
     }
@@ -61,10 +68,12 @@ impl PhysicalOptimizerRule for FastExpressions {
 fn comparisons_first(filter: &FilterExec) -> Result<Option<Plan>> {
     let schema = filter.input().schema();
     let terms = split_conjunction(filter.predicate());
-    let has_dates = terms.iter().any(|it| as_dates(it, &schema).is_some());
-    let all = terms.into_iter().map(|it| as_dates(it, &schema).unwrap_or_else(|| Arc::clone(it)));
-    let (cheap, others): (Vec<_>, Vec<_>) = all.partition(|it| compares_numbers(it, &schema));
-    if cheap.len() < 2 && !has_dates {
+    let faster = |term: &Expr| as_dates(term, &schema).or_else(|| ListedTexts::of(term, &schema));
+    let has_faster = terms.iter().any(|it| faster(it).is_some());
+    let all = terms.into_iter().map(|it| faster(it).unwrap_or_else(|| Arc::clone(it)));
+    let (cheap, others): (Vec<_>, Vec<_>) =
+        all.partition(|it| it.is::<ListedTexts>() || compares_numbers(it, &schema));
+    if cheap.len() < 2 && !has_faster {
         return Ok(None);
     }
     let both = |left, right| -> Expr {

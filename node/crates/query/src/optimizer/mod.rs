@@ -2,6 +2,7 @@
 //!
 //! The `session` module registers them and explains their order.
 
+mod as_planned;
 pub(crate) mod cooperative_join;
 pub(crate) mod count_distinct;
 pub(crate) mod date_filters;
@@ -15,6 +16,7 @@ pub(crate) mod guarded_conditions;
 pub(crate) mod join_keys;
 pub(crate) mod join_sides;
 pub(crate) mod leaf_expressions;
+mod listed_texts;
 pub(crate) mod missing_sorts;
 pub(crate) mod narrow_decimals;
 pub(crate) mod runtime_filter;

@@ -101,3 +101,37 @@ async fn dates_are_compared_with_timestamps_without_a_cast() {
         assert!(!has_cast || ["=", "<>"].contains(&operator), "{plan}");
     }
 }
+
+#[tokio::test]
+async fn rewritten_filters_keep_their_rows_and_their_constants() {
+    let world = World::new();
+    let rows = "CREATE STREAM words (n BIGINT, k BIGINT, t TEXT, u TEXT); INSERT INTO words \
+                SELECT value, value % 3, repeat('abc', value % 6) || nullif(value % 2, value % 7), \
+                    repeat('u', value % 2) FROM range(200)";
+    world.script(rows).await;
+    let mut expected = Vec::new();
+    for condition in [
+        "t = 'abc1'",
+        "u = ''",
+        "t <> 'abc1' AND k = 1",
+        "k = 1 AND 5 < n",
+        "t IN ('0', 'abc1')",
+        "t IN ('0', 'abc1', 'abcabc0', 'abcabcabcabc', 'x') AND 100 / (n + 1) < 3",
+        "t NOT IN ('0', 'abc1', 'abcabc0', 'x')",
+        "t NOT IN ('0', 'abc1', 'abcabc0', NULL)",
+        "t = 'abcabcabcabc0' OR t = '0'",
+        "t = '0' OR u = 'u'",
+        "t = '0' OR t <> 'abc1'",
+    ] {
+        for key in ["k", "t"] {
+            let sql = format!(
+                "SELECT n, sum(n) OVER (PARTITION BY {key}) FROM words WHERE {condition} ORDER BY n"
+            );
+            expected.push((world.rows(&sql).await, sql));
+        }
+    }
+    world.host.seal("words").unwrap();
+    for (expected, sql) in expected {
+        assert_eq!(world.rows(&sql).await, expected, "{sql}");
+    }
+}

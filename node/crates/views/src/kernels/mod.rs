@@ -8,6 +8,7 @@ pub mod distinct;
 pub mod group_map;
 pub mod key_set;
 pub mod like_pattern;
+pub mod short_texts;
 pub mod shortest_path;
 pub mod text_cache;
 pub mod text_map;

@@ -7,7 +7,6 @@
 //! Invariant: the operators above the filters get the same rows in the same types.
 
 mod stored_column;
-mod widen;
 
 use std::sync::Arc;
 
@@ -29,7 +28,7 @@ use datafusion::physical_plan::filter::{FilterExec, FilterExecBuilder};
 use datafusion::physical_plan::projection::{ProjectionExec, ProjectionExpr};
 
 use self::stored_column::StoredColumn;
-use self::widen::WidenExec;
+use super::as_planned::AsPlannedExec;
 use super::runtime_filter;
 use crate::scan::narrow_footer::{Decimals, narrow_type};
 use crate::scan::segments::store_url;
@@ -56,7 +55,7 @@ impl PhysicalOptimizerRule for NarrowDecimals {
             let narrow = if plan.children().is_empty() { None } else { narrowed(&plan)? };
             Ok(match narrow {
                 Some(narrow) => {
-                    let widened = WidenExec::in_place_of(&plan, narrow);
+                    let widened = AsPlannedExec::in_place_of(&plan, narrow);
                     Transformed::new(widened, true, TreeNodeRecursion::Jump)
                 }
                 None => Transformed::no(plan),

@@ -1,4 +1,4 @@
-//! The operator that gives narrow decimals their planned type again.
+//! The operator that gives a rewritten plan its planned types and properties again.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,25 +8,27 @@ use arrow::datatypes::{Decimal64Type, Decimal128Type, FieldRef, SchemaRef};
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::error::Result;
 use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::physical_expr::PhysicalExpr;
 use datafusion::physical_plan::execution_plan::{ChildrenPropertiesMode, ReplaceChildrenOptions};
 use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayAs, DisplayFormatType, ExecutionPlan, PlanProperties};
 use futures::StreamExt;
 
-use super::{Expr, Plan};
+type Plan = Arc<dyn ExecutionPlan>;
+type Expr = Arc<dyn PhysicalExpr>;
 
-/// Widens decimals. Unlike a projection with casts, it keeps the orderings and the constants on
-/// which the operators above it were planned.
+/// Widens narrow decimals, and keeps the orderings and the constants on which the operators above
+/// it were planned. DataFusion cannot infer those from casts or from our own expressions.
 #[derive(Debug)]
-pub(super) struct WidenExec {
+pub(super) struct AsPlannedExec {
     input: Plan,
     properties: Arc<PlanProperties>,
 }
 
-impl WidenExec {
-    /// Returns a plan with the properties of `planned` and the rows of its narrow form.
-    pub(super) fn in_place_of(planned: &Plan, narrow: Plan) -> Plan {
-        Arc::new(WidenExec { input: narrow, properties: Arc::clone(planned.properties()) })
+impl AsPlannedExec {
+    /// Returns a plan with the properties of `planned` and the rows of its rewritten form.
+    pub(super) fn in_place_of(planned: &Plan, rewritten: Plan) -> Plan {
+        Arc::new(AsPlannedExec { input: rewritten, properties: Arc::clone(planned.properties()) })
     }
 }
 
@@ -43,13 +45,14 @@ fn widen(batch: &RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
     Ok(RecordBatch::try_new_with_options(Arc::clone(schema), columns, &options)?)
 }
 
-impl DisplayAs for WidenExec {
+impl DisplayAs for AsPlannedExec {
     fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "WidenExec")
+        let widens = self.input.schema().fields() != self.schema().fields();
+        f.write_str(if widens { "WidenExec" } else { "AsPlannedExec" })
     }
 }
 
-impl ExecutionPlan for WidenExec {
+impl ExecutionPlan for AsPlannedExec {
     fn name(&self) -> &'static str {
         crate::distributed::ADDED_OPERATOR
     }
@@ -79,7 +82,7 @@ impl ExecutionPlan for WidenExec {
         _: ReplaceChildrenOptions,
     ) -> Result<Plan> {
         let planned: Plan = self;
-        Ok(WidenExec::in_place_of(&planned, children.swap_remove(0)))
+        Ok(AsPlannedExec::in_place_of(&planned, children.swap_remove(0)))
     }
 
     fn with_new_children(self: Arc<Self>, children: Vec<Plan>) -> Result<Plan> {
