@@ -110,6 +110,32 @@ impl GroupTable {
         }
     }
 
+    /// Like [`GroupTable::intern_key`] for each key, in a table that stores its keys as bytes.
+    ///
+    /// A lookup reads a bucket, a span and a key, each of which may miss the CPU's caches. Doing
+    /// one of these reads for all keys before the next lets the CPU overlap them.
+    pub(crate) fn intern_each(&mut self, keys: &[&[u8]]) -> Vec<u32> {
+        let Keys::Bytes { arena, spans } = &self.keys else {
+            unreachable!("bytes are interned where keys are bytes")
+        };
+        // Guess that each key is in its first bucket. A free one names a slot that has no span.
+        let mask = self.buckets.len() - 1;
+        let hashes = Vec::from_iter(keys.iter().map(|key| xxh3_64(key)));
+        let first_slot = |hash: &u64| self.buckets[*hash as usize & mask] as u32;
+        let mut slots = Vec::from_iter(hashes.iter().map(first_slot));
+        let guessed = Vec::from_iter(slots.iter().map(|slot| spans.get(*slot as usize).copied()));
+        let is_right = |(span, key): (&Option<Span>, &&[u8])| {
+            span.is_some_and(|Span { start, len }| arena[start..start + len as usize] == **key)
+        };
+        let are_right = Vec::from_iter(guessed.iter().zip(keys).map(is_right));
+
+        // Probe for the others.
+        for (row, _) in are_right.iter().enumerate().filter(|(_, is_right)| !**is_right) {
+            slots[row] = self.intern_hashed(hashes[row], keys[row]);
+        }
+        slots
+    }
+
     /// Like [`GroupTable::intern`], for the keys in the slots `from` of a table with the same
     /// codec.
     pub(crate) fn intern_from(&mut self, other: &GroupTable, from: &[u32], slots: &mut Vec<u32>) {
@@ -266,7 +292,11 @@ impl GroupTable {
     }
 
     fn intern_bytes(&mut self, key: &[u8]) -> u32 {
-        let hash = xxh3_64(key);
+        self.intern_hashed(xxh3_64(key), key)
+    }
+
+    #[inline]
+    fn intern_hashed(&mut self, hash: u64, key: &[u8]) -> u32 {
         match self.probe_bytes(hash, key) {
             Ok(slot) => slot,
             Err(at) => {

@@ -1,12 +1,15 @@
 //! Assigns group numbers to integer keys with a direct-mapped cache. Each key has one slot, and
 //! adjacent keys have adjacent slots.
 //!
-//! On a collision the key gets a new number, so the map never probes or moves entries. A key can
-//! therefore have several numbers, which is harmless for partial aggregation.
+//! The map never probes. It starts small and grows with each collision. Once it has its full size,
+//! a key evicts the other and gets a new number. A key can therefore have several numbers, which is
+//! harmless for partial aggregation.
+//!
+//! The place of a slot and the high bits of a key determine its low bits. A slot holds the number
+//! in place of those, so a lookup reads one word.
 //!
 //! Invariant: rows with the same number have the same key.
 
-use std::hint::select_unpredictable;
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, Int64Array};
@@ -15,22 +18,21 @@ use arrow::datatypes::{DataType, Int32Type, Int64Type};
 
 use super::key_set::SCATTER;
 
-const SLOT_BITS: u32 = 20;
+/// The largest number of slots. Beyond this many groups, keys only evict each other.
+pub const SLOTS: usize = 1 << 20;
 
-/// The number of slots. Beyond this many groups, keys only evict each other.
-pub const SLOTS: usize = 1 << SLOT_BITS;
+/// The first number of slots, and the factor by which it grows.
+const SLOTS_MIN: usize = 1 << 12;
+const GROWTH: usize = 4;
 
-/// From this many groups on, the map no longer fits into a core's own cache.
-const LARGE_MIN: usize = 1 << 14;
-
-/// Stands for the number of a key that has none yet.
-const UNKNOWN: usize = usize::MAX;
+/// No group has the number in which all low bits are set.
+const EMPTY: u64 = u64::MAX;
 
 /// A direct-mapped cache from integer keys to group numbers.
 #[derive(Debug)]
 pub struct DirectMap {
-    /// The group number in each slot. It is verified against `keys`, so slots never need clearing.
-    slots: Vec<u32>,
+    /// The high bits of a key and its group number, or [`EMPTY`]. The length is a power of two.
+    slots: Vec<u64>,
     /// The key of each group number.
     keys: Vec<i64>,
     /// The number of the group whose key is null.
@@ -43,7 +45,7 @@ impl DirectMap {
     #[must_use]
     pub fn new(data_type: &DataType) -> DirectMap {
         let is_narrow = *data_type == DataType::Int32;
-        DirectMap { slots: vec![0; SLOTS], keys: Vec::new(), null: None, is_narrow }
+        DirectMap { slots: vec![EMPTY; SLOTS_MIN], keys: Vec::new(), null: None, is_narrow }
     }
 
     /// Replaces the contents of `numbers` with the group number of each row.
@@ -73,6 +75,7 @@ impl DirectMap {
 
     /// Returns the key of each group and restarts numbering at 0.
     pub fn take(&mut self) -> ArrayRef {
+        self.slots = vec![EMPTY; SLOTS_MIN];
         let keys = std::mem::take(&mut self.keys);
         let valid = |null| BooleanBuffer::collect_bool(keys.len(), |number| number != null);
         let nulls = self.null.take().map(valid).map(NullBuffer::new);
@@ -83,50 +86,60 @@ impl DirectMap {
         Arc::new(keys)
     }
 
-    fn number_all<T: Copy + Ord + Into<i64>>(
+    fn number_all<T: Copy + Into<i64>>(
         &mut self,
         keys: &[T],
         nulls: Option<&NullBuffer>,
         numbers: &mut Vec<usize>,
     ) {
-        match nulls.filter(|nulls| nulls.null_count() != 0) {
-            None if LARGE_MIN <= self.count() && !keys.is_sorted() => {
-                self.number_scattered(keys, numbers);
-            }
-            None => numbers.extend(keys.iter().map(|&key| self.number_of(key.into()))),
-            Some(nulls) => numbers.extend(keys.iter().zip(nulls).map(|(&key, is_valid)| {
-                if is_valid { self.number_of(key.into()) } else { self.number_of_null() }
-            })),
-        }
-    }
+        // This pass does not branch on what it reads, so the CPU can overlap the reads of rows.
+        let slots = self.slots.as_slice();
+        let unknown_min = slots.len() - 1;
+        numbers.extend(keys.iter().map(|&key| look_up(slots, key.into())));
 
-    /// Numbers keys whose slots are far apart. The first two passes do not branch on what they
-    /// read, so the CPU waits for the memory of many rows at once.
-    fn number_scattered<T: Copy + Into<i64>>(&mut self, keys: &[T], numbers: &mut Vec<usize>) {
-        numbers.extend(keys.iter().map(|&key| self.slots[slot_of(key.into())] as usize));
-        let null = self.null.unwrap_or(UNKNOWN);
-        for (number, &key) in numbers.iter_mut().zip(keys) {
-            let is_known = (self.keys.get(*number) == Some(&key.into())) & (*number != null);
-            *number = select_unpredictable(is_known, *number, UNKNOWN);
+        if let Some(nulls) = nulls.filter(|nulls| nulls.null_count() != 0) {
+            for ((number, &key), is_valid) in numbers.iter_mut().zip(keys).zip(nulls) {
+                if !is_valid {
+                    *number = self.number_of_null();
+                } else if unknown_min <= *number {
+                    *number = self.number_of(key.into());
+                }
+            }
+            return;
         }
         for (number, &key) in numbers.iter_mut().zip(keys) {
-            if *number == UNKNOWN {
+            if unknown_min <= *number {
                 *number = self.number_of(key.into());
             }
         }
     }
 
+    /// Returns the number of a key that had none when its batch began.
     #[inline]
     fn number_of(&mut self, key: i64) -> usize {
-        let slot = &mut self.slots[slot_of(key)];
-        let known = *slot as usize;
-        if self.keys.get(known) == Some(&key) && self.null != Some(known) {
+        let known = look_up(&self.slots, key);
+        if known < self.slots.len() - 1 {
             return known;
         }
         let new = self.keys.len();
-        *slot = new as u32;
         self.keys.push(key);
+        if !insert(&mut self.slots, key, new) && self.slots.len() < SLOTS {
+            self.grow();
+        }
         new
+    }
+
+    /// Enlarges the map until each key has a slot of its own, or the map has its full size.
+    #[cold]
+    fn grow(&mut self) {
+        let mut has_collision = true;
+        while has_collision && self.slots.len() < SLOTS {
+            self.slots = vec![EMPTY; GROWTH * self.slots.len()];
+            has_collision = false;
+            for (number, &key) in self.keys.iter().enumerate() {
+                has_collision |= self.null != Some(number) && !insert(&mut self.slots, key, number);
+            }
+        }
     }
 
     fn number_of_null(&mut self) -> usize {
@@ -137,11 +150,27 @@ impl DirectMap {
     }
 }
 
+/// Returns the number of a key. The result is at least `slots.len() - 1` if the key has none.
 #[inline]
-fn slot_of(key: i64) -> usize {
-    let bits = key.cast_unsigned();
-    let shift = (bits >> SLOT_BITS).wrapping_mul(SCATTER) >> (u64::BITS - SLOT_BITS);
-    bits.wrapping_add(shift) as usize % SLOTS
+fn look_up(slots: &[u64], key: i64) -> usize {
+    let (place, high_bits) = split(key, slots.len());
+    (slots[place] ^ high_bits) as usize
+}
+
+/// Stores the number of a key. Returns false if that has evicted another, or does not fit a slot.
+#[inline]
+fn insert(slots: &mut [u64], key: i64, number: usize) -> bool {
+    let (place, high_bits) = split(key, slots.len());
+    number < slots.len() - 1
+        && std::mem::replace(&mut slots[place], high_bits | number as u64) == EMPTY
+}
+
+/// Returns the place of a key among `count` slots, and the key without its low bits.
+#[inline]
+fn split(key: i64, count: usize) -> (usize, u64) {
+    let (key, bits, mask) = (key.cast_unsigned(), count.trailing_zeros(), count as u64 - 1);
+    let shift = (key >> bits).wrapping_mul(SCATTER) >> (u64::BITS - bits);
+    ((key.wrapping_add(shift) & mask) as usize, key & !mask)
 }
 
 #[cfg(test)]
@@ -171,14 +200,31 @@ mod tests {
     }
 
     #[test]
-    fn a_large_map_finds_its_keys_and_takes_no_zero_for_null() {
+    fn a_grown_map_finds_its_keys_and_takes_no_zero_for_null() {
         let mut map = DirectMap::new(&DataType::Int64);
-        let first = [None].into_iter().chain((1..=LARGE_MIN as i64).map(Some));
+        let first = [None].into_iter().chain((1..=SLOTS_MIN as i64).map(Some));
         let mut numbers = Vec::new();
         map.number(&Int64Array::from_iter(first), &mut numbers);
         map.number(&Int64Array::from(vec![7, 0, -1, 0, 3, -1]), &mut numbers);
-        let (zero, negative) = (LARGE_MIN + 1, LARGE_MIN + 2);
+        let (zero, negative) = (SLOTS_MIN + 1, SLOTS_MIN + 2);
         assert_eq!(numbers, [7, zero, negative, zero, 3, negative]);
+    }
+
+    #[test]
+    fn a_few_keys_take_little_memory() {
+        let mut map = DirectMap::new(&DataType::Int64);
+        map.number(&Int64Array::from_iter_values(0..100), &mut Vec::new());
+        assert!(map.bytes() < 64 << 10, "{}", map.bytes());
+    }
+
+    #[test]
+    fn keys_that_differ_in_any_one_bit_are_told_apart() {
+        let mut map = DirectMap::new(&DataType::Int64);
+        for base in [0, -1, i64::MIN, 0x1234_5678_9abc_def0] {
+            let keys = (0..i64::BITS).map(|bit| base ^ (1 << bit)).chain([base]);
+            let keys = Int64Array::from_iter_values(keys.clone().chain(keys));
+            assert!(i64::BITS < numbered(&mut map, &keys) as u32);
+        }
     }
 
     #[test]
@@ -190,6 +236,6 @@ mod tests {
         for step in [1, -1, 1 << 20, 1 << 32] {
             assert_eq!(numbered(&mut map, &twice(1_000, step)), 1_000, "steps of {step}");
         }
-        assert!(2 * SLOTS < numbered(&mut map, &twice(2 << SLOT_BITS, 1)));
+        assert!(2 * SLOTS < numbered(&mut map, &twice(2 * SLOTS as i64, 1)));
     }
 }

@@ -18,6 +18,10 @@ use crate::group::GroupTable;
 /// Enough slots for a few thousand strings with few collisions, while fitting in a core's L2 cache.
 const SLOT_BITS: u32 = 15;
 
+/// The first number of slots, and the factor by which it grows with each collision.
+const SLOTS_MIN: usize = 1 << 9;
+const GROWTH: usize = 4;
+
 /// The key for null. This byte never occurs in UTF-8.
 const NULL: &[u8] = &[0xff];
 
@@ -30,6 +34,7 @@ const CODES_PER_ROW_MAX: usize = 64;
 /// A map from strings to group numbers.
 #[derive(Debug)]
 pub struct TextMap {
+    /// The length is a power of two.
     slots: Vec<Slot>,
     /// The buffers of the last batch.
     dictionary: Dictionary,
@@ -54,7 +59,7 @@ const EMPTY: Slot = Slot { view: 0, number: UNKNOWN };
 impl Default for TextMap {
     fn default() -> TextMap {
         TextMap {
-            slots: vec![EMPTY; 1 << SLOT_BITS],
+            slots: vec![EMPTY; SLOTS_MIN],
             dictionary: Dictionary::default(),
             dictionary_rows: 0,
             codes: Vec::new(),
@@ -75,8 +80,8 @@ impl TextMap {
         if self.has_long {
             numbers.extend(views.map(|view| self.cached(*view) as usize));
         } else {
-            let slots = &self.slots[..1 << SLOT_BITS];
-            numbers.extend(views.map(|view| slots[slot_of(*view)].number_of(*view) as usize));
+            let slots = self.slots.as_slice();
+            numbers.extend(views.map(|view| short_number(slots, *view) as usize));
         }
 
         if let Some(nulls) = texts.nulls().filter(|nulls| nulls.null_count() != 0) {
@@ -85,13 +90,8 @@ impl TextMap {
                 numbers[row] = null;
             }
         }
-        if !numbers.contains(&(UNKNOWN as usize)) {
-            return;
-        }
-        for (row, number) in numbers.iter_mut().enumerate() {
-            if *number == UNKNOWN as usize {
-                *number = self.learn(texts, row) as usize;
-            }
+        if numbers.contains(&(UNKNOWN as usize)) {
+            self.number_unknown(texts, numbers);
         }
     }
 
@@ -110,7 +110,7 @@ impl TextMap {
     /// Returns the key of each group and restarts numbering at 0.
     pub fn take(&mut self) -> ArrayRef {
         let table = std::mem::replace(&mut self.table, GroupTable::of_bytes());
-        self.slots.fill(EMPTY);
+        self.slots = vec![EMPTY; SLOTS_MIN];
         self.codes.clear();
         self.dictionary_rows = 0;
         let texts = (0..).take(table.len()).map(|slot| str::from_utf8(table.key_bytes(slot)).ok());
@@ -137,7 +137,7 @@ impl TextMap {
     #[inline(always)]
     fn cached(&self, view: u128) -> u32 {
         if is_inline(view) {
-            return self.slots[slot_of(view)].number_of(view);
+            return short_number(&self.slots, view);
         }
         let Some((code, tag)) = self.dictionary.code(view) else { return UNKNOWN };
         match self.codes.get(code) {
@@ -146,40 +146,72 @@ impl TextMap {
         }
     }
 
-    /// Returns the number of a string that no cache had when its batch began.
-    fn learn(&mut self, texts: &StringViewArray, row: usize) -> u32 {
-        let view = texts.views()[row];
-        let known = self.cached(view);
-        if known != UNKNOWN {
-            return known;
+    /// Numbers the rows whose strings no cache has, by the hash table, and caches those.
+    fn number_unknown(&mut self, texts: &StringViewArray, numbers: &mut [usize]) {
+        let views: &[u128] = texts.views();
+        let mut long_rows = Vec::new();
+        for (row, number) in numbers.iter_mut().enumerate() {
+            if *number != UNKNOWN as usize {
+                continue;
+            }
+            if is_inline(views[row]) {
+                *number = self.learn_short(views[row], texts.value(row)) as usize;
+            } else {
+                long_rows.push(row);
+            }
         }
-        let number = self.table.intern_key(texts.value(row).as_bytes());
-        self.has_long |= !is_inline(view);
-        if is_inline(view) {
-            self.slots[slot_of(view)] = Slot { view, number };
-        } else if let Some((code, tag)) = self.dictionary.code(view)
-            && let Some(entry) = self.codes.get_mut(code)
-        {
-            *entry = (tag, number);
+
+        // Each dictionary brings its long strings anew, so these are many.
+        self.has_long |= !long_rows.is_empty();
+        let keys = Vec::from_iter(long_rows.iter().map(|row| texts.value(*row).as_bytes()));
+        for (row, number) in long_rows.into_iter().zip(self.table.intern_each(&keys)) {
+            numbers[row] = number as usize;
+            if let Some((code, tag)) = self.dictionary.code(views[row])
+                && let Some(entry) = self.codes.get_mut(code)
+            {
+                *entry = (tag, number);
+            }
+        }
+    }
+
+    /// Returns the number of a short string that was not cached when its batch began.
+    fn learn_short(&mut self, view: u128, text: &str) -> u32 {
+        let mut number = short_number(&self.slots, view);
+        if number == UNKNOWN {
+            number = self.table.intern_key(text.as_bytes());
+            self.cache_short(Slot { view, number });
         }
         number
     }
+
+    fn cache_short(&mut self, new: Slot) {
+        let place = slot_of(new.view) & (self.slots.len() - 1);
+        let held = std::mem::replace(&mut self.slots[place], new);
+        if held.number == UNKNOWN || self.slots.len() == 1 << SLOT_BITS {
+            return;
+        }
+        let larger = vec![EMPTY; GROWTH * self.slots.len()];
+        for slot in std::mem::replace(&mut self.slots, larger).into_iter().chain([held]) {
+            if slot.number != UNKNOWN {
+                self.cache_short(slot);
+            }
+        }
+    }
 }
 
-impl Slot {
-    /// Returns the number of a string, or [`UNKNOWN`] if the slot has another.
-    #[inline]
-    fn number_of(&self, view: u128) -> u32 {
-        select_unpredictable(self.view == view, self.number, UNKNOWN)
-    }
+/// Returns the number of a short string, or [`UNKNOWN`] if its slot has another.
+#[inline]
+fn short_number(slots: &[Slot], view: u128) -> u32 {
+    let slot = &slots[slot_of(view) & (slots.len() - 1)];
+    select_unpredictable(slot.view == view, slot.number, UNKNOWN)
 }
 
 fn is_inline(view: u128) -> bool {
     view as u32 <= MAX_INLINE_VIEW_LEN
 }
 
-/// Hashes a view to its slot. With a single multiplication, strings that differ in a few digits
-/// would collide five times as often as random ones.
+/// Hashes a view to its slot at the full size. With a single multiplication, strings that differ in
+/// a few digits would collide five times as often as random ones.
 #[inline]
 fn slot_of(view: u128) -> usize {
     let (low, high) = (view as u64, (view >> u64::BITS) as u64);
@@ -244,6 +276,13 @@ mod tests {
         let texts = (0..3 << SLOT_BITS).map(|n| Some(format!("{n:0width$}", width = n % 20)));
         let texts: StringViewArray = texts.collect();
         check(&mut TextMap::default(), &[texts.clone(), texts]);
+    }
+
+    #[test]
+    fn a_few_texts_take_little_memory() {
+        let mut map = TextMap::default();
+        map.number(&StringViewArray::from(vec!["GET", "POST", "GET"]), &mut Vec::new());
+        assert!(map.bytes() < 128 << 10, "{}", map.bytes());
     }
 
     #[test]
