@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use alluvium_formats::zone::Zone;
 use alluvium_sql::error::SqlError;
-use arrow::array::{AsArray, PrimitiveArray, StringArray, StringBuilder};
+use arrow::array::{
+    ArrayRef, AsArray, PrimitiveArray, StringArray, StringBuilder, TimestampMicrosecondArray,
+};
 use arrow::compute::cast;
 use arrow::datatypes::{ArrowPrimitiveType, DataType, TimestampMicrosecondType};
 
@@ -26,6 +28,11 @@ impl<T> Parsed<T> {
     pub(crate) fn at(&self, row: usize) -> &T {
         self.values[row & self.mask].as_ref().expect("rows with nulls are skipped")
     }
+
+    /// Returns the value if it is a constant and not null.
+    pub(crate) fn constant(&self) -> Option<&T> {
+        self.values.first()?.as_ref().filter(|_| self.mask == 0)
+    }
 }
 
 impl Call {
@@ -43,6 +50,12 @@ impl Call {
     /// Returns a reader of a timestamp argument.
     pub(crate) fn times(&self, index: usize) -> impl Fn(usize) -> i64 + use<'_> {
         self.values::<TimestampMicrosecondType>(index)
+    }
+
+    /// Returns the value of an argument of type `T`, if it is a constant and not null.
+    pub(crate) fn constant<T: ArrowPrimitiveType>(&self, index: usize) -> Option<T::Native> {
+        let values = self.column(index).as_primitive::<T>();
+        values.iter().next().flatten().filter(|_| self.mask(index) == 0)
     }
 
     /// Returns a reader of an argument as text, which a number is cast to.
@@ -94,6 +107,18 @@ impl Call {
     /// Computes a timestamp for each row.
     pub(crate) fn map_times(&self, compute: impl FnMut(usize) -> Computed<i64>) -> Computed {
         self.map::<TimestampMicrosecondType>(compute)
+    }
+
+    /// Computes the timestamps of all rows at once, from those of an argument. The values in rows
+    /// with a null are arbitrary. Returns `None` if `compute` does, or if the argument is constant.
+    pub(crate) fn map_all_times(
+        &self,
+        index: usize,
+        compute: impl FnOnce(&[i64]) -> Option<Vec<i64>>,
+    ) -> Option<ArrayRef> {
+        let times = self.column(index).as_primitive::<TimestampMicrosecondType>();
+        let results = (self.mask(index) != 0).then(|| compute(times.values()))??;
+        Some(Arc::new(TimestampMicrosecondArray::new(results.into(), self.nulls.clone())))
     }
 
     /// Computes a text for each row, by appending to an empty string.

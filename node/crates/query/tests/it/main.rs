@@ -68,6 +68,7 @@ mod sources;
 mod statements;
 mod stored_plans;
 mod tables;
+mod time_bins;
 mod time_numbers;
 mod transactions;
 mod types;

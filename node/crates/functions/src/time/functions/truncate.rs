@@ -6,7 +6,10 @@
 use alluvium_formats::calendar::{Date, MICROS_PER_DAY, MICROS_PER_SECOND};
 use alluvium_formats::zone::Zone;
 use alluvium_sql::error::SqlError;
-use arrow::datatypes::{IntervalMonthDayNano, IntervalMonthDayNanoType, Time64MicrosecondType};
+use arrow::array::ArrayRef;
+use arrow::datatypes::{
+    IntervalMonthDayNano, IntervalMonthDayNanoType, Time64MicrosecondType, TimestampMicrosecondType,
+};
 
 use super::unit::Unit;
 use crate::declaration::{Declaration, Subject};
@@ -79,12 +82,18 @@ fn truncate_timestamps(call: &Call) -> Computed {
         unit.micros().or(unit.months()).is_some() || matches!(unit, Unit::Day | Unit::Week)
     };
     let units = call.parsed(0, Unit::parser(Local, applies))?;
+    let size_of = |unit: Unit| if unit == Unit::Day { Some(MICROS_PER_DAY) } else { unit.micros() };
+    if call.count() == 2
+        && let Some(size) = units.constant().copied().and_then(size_of)
+        && let Some(starts) = call.map_all_times(1, |times| bin_starts(times, size, 0))
+    {
+        return Ok(starts);
+    }
     let (times, zones) = (call.times(1), call.zones(2)?);
     let mut last = LastBin::default();
     call.map_times(|row| {
         let (unit, time, zone) = (*units.at(row), times(row), zones.at(row));
-        let size = if unit == Unit::Day { Some(MICROS_PER_DAY) } else { unit.micros() };
-        match size {
+        match size_of(unit) {
             Some(size) if call.count() == 2 => last.start(time, size, 0),
             Some(size) if size < MICROS_PER_DAY => {
                 Ok(time.saturating_sub(zone.to_local(time).rem_euclid(size)))
@@ -132,12 +141,58 @@ fn truncate_intervals(call: &Call) -> Computed {
 }
 
 fn date_bin(call: &Call) -> Computed {
+    let origin = match call.count() {
+        2 => Some(0),
+        3 => call.constant::<TimestampMicrosecondType>(2),
+        _ => None,
+    };
+    if let Some(starts) = origin.and_then(|origin| fixed_bins(call, [1, 0], origin)) {
+        return Ok(starts);
+    }
     let origins = (2 < call.count()).then(|| call.times(2));
     bins(call, [1, 0, 3], |row| origins.as_ref().map_or(0, |origins| origins(row)))
 }
 
 fn tumble(call: &Call) -> Computed {
+    if call.count() == 2
+        && let Some(starts) = fixed_bins(call, [0, 1], 0)
+    {
+        return Ok(starts);
+    }
     bins(call, [0, 1, 2], |_| 0)
+}
+
+/// Like [`bins`] without a zone, if the stride is a constant length and [`bin_starts`] applies.
+fn fixed_bins(call: &Call, [time, stride]: [usize; 2], origin: i64) -> Option<ArrayRef> {
+    let stride = Stride::of(call.constant::<IntervalMonthDayNanoType>(stride)?);
+    let Ok(Stride::Micros(size)) = stride else { return None };
+    call.map_all_times(time, |times| bin_starts(times, size, origin))
+}
+
+/// Returns the start of each time's bin, unless one is out of range or they span over 142 years.
+///
+/// The CPU divides floats several at a time, and integers only singly. The floor of a quotient of
+/// floats is exact for whole numbers below 2^52.
+fn bin_starts(times: &[i64], size: i64, origin: i64) -> Option<Vec<i64>> {
+    /// The sum of this and a smaller whole number has that number in its low bits.
+    const LIMIT: f64 = (1_u64 << 52) as f64;
+
+    // Count from the start of the earliest bin.
+    let (min, max) =
+        (times.iter().copied().reduce(i64::min)?, times.iter().copied().reduce(i64::max)?);
+    let first = min.checked_sub(min.checked_sub(origin)?.rem_euclid(size))?;
+    if LIMIT as u64 <= max.abs_diff(first) || max.checked_sub(origin).is_none() {
+        return None;
+    }
+
+    // AVX2 cannot convert between 64-bit integers and floats, so the conversions go by the bits.
+    let size = size as f64;
+    let start = |time: &i64| {
+        let since = f64::from_bits(LIMIT.to_bits() | time.wrapping_sub(first).cast_unsigned());
+        let whole_bins = ((since - LIMIT) / size).floor() * size;
+        first.wrapping_add(((whole_bins + LIMIT).to_bits() ^ LIMIT.to_bits()).cast_signed())
+    };
+    Some(times.iter().map(start).collect())
 }
 
 /// Bins the argument `time` by the argument `stride`, in the zone of the argument `zone`, if any.
