@@ -378,14 +378,17 @@ impl Context {
     }
 
     /// Like [`Context::run_hit`], for a result of a few rows of plain values. Returns `None` in any
-    /// other case, and after an error.
+    /// other case, and fails only if the groups cannot be read.
     pub(crate) async fn hit_values(
         &self,
         hit: &CacheHit,
         freshness: &Freshness,
-    ) -> Option<QueryResult> {
+    ) -> Result<Option<QueryResult>, SqlError> {
+        Ok(self.read_hit(hit, freshness).await?.and_then(|read| self.few_values(hit, read)))
+    }
+
+    fn few_values(&self, hit: &CacheHit, read: ViewRead) -> Option<QueryResult> {
         let CacheHit { cached, wanted, .. } = hit;
-        let read = self.read_hit(hit, freshness).await.ok()??;
         if FEW_ROWS_MAX < read.groups.row_estimate() {
             return None;
         }

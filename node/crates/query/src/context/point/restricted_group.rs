@@ -94,7 +94,7 @@ impl RestrictedGroup {
         if self.has_many.load(Ordering::Relaxed) {
             return None;
         }
-        let read = context.hit_values(&self.lookup.bind(parameters)?, freshness).await;
+        let read = context.hit_values(&self.lookup.bind(parameters)?, freshness).await.ok()?;
         self.has_many.fetch_or(read.is_none(), Ordering::Relaxed);
         read
     }
