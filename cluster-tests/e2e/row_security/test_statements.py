@@ -188,6 +188,9 @@ class Statements(Case):
         self.assertIn("infinite recursion", self.node.error("TABLE t", user="ann"))
         self.node.sql("DROP POLICY loop ON bosses; DROP TABLE t, bosses PURGE")
 
+    def test_alter_policy_names_its_remedy(self) -> None:
+        self.assertIn("create the new policy", self.node.error("ALTER POLICY p ON t USING (true)"))
+
     def refuses(self, policy: str, *changes: str) -> None:
         for change in changes:
             with self.subTest(change):

@@ -47,8 +47,14 @@ fn literals() {
                 _ => tokens(&format!("{} '{value}'", parameter.column_type)).unwrap(),
             }
         };
+        // A parameter does not keep the case of its type's name.
+        let is_type = |word: &str| {
+            ["DATE", "TIMESTAMP", "TIMESTAMPTZ"].iter().any(|name| name.eq_ignore_ascii_case(word))
+        };
         let folded = |token: Token| match token {
-            Token::Word(word) if word.quote_style.is_none() => word.value.to_ascii_uppercase(),
+            Token::Word(word) if word.quote_style.is_none() && is_type(&word.value) => {
+                word.value.to_ascii_uppercase()
+            }
             other => format!("{other:?}"),
         };
         let restored = tokens(&text).map(|all| all.into_iter().flat_map(restore).map(folded));
