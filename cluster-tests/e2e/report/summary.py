@@ -49,7 +49,7 @@ def _write_targets(tables: Tables) -> Iterator[Target]:
     yield Target(f"{load}, time of three replicas over one's", replicated, most=1.5)
     for measure, pattern, least in [
         ("`INSERT`, 32 clients", r"(`INSERT`|check) \| 32 ", 1.5),
-        ("reads and updates, 32 clients", r"(view|key) \| 32 ", 1.0),
+        ("reads and updates of random rows, 32 clients", r"(view|key) \| 32 ", 1.0),
         ("statements, one client", r"(`INSERT`|check|view|key) \| 1 ", 0.8),
     ]:
         name = f"[prepared](#prepared-statements) {measure}, rate over PostgreSQL's"
@@ -66,9 +66,9 @@ def _query_targets(tables: Tables) -> Iterator[Target]:
     few = tables["selective"].figures("index on (the stream|both)", 3)
     yield Target("[a few events](#queries) by an index, CPU time over DuckDB's", few, most=1)
     tpch = tables["tpch"]
-    yield Target("[TPC-H](#queries), time over DuckDB's", tpch.figures("^one", 3), most=1)
+    yield Target("[TPC-H](#queries), total time over DuckDB's", tpch.figures("^one", 3), most=1)
     divided = tpch.figure("^three", 1) / tpch.figure("^one", 1)
-    yield Target("[TPC-H](#queries), time of three nodes over one's", [divided], most=1.5)
+    yield Target("[TPC-H](#queries), total time of three nodes over one's", [divided], most=1.5)
     routes = [figure(row[2]) / figure(row[3]) for row in tables["routes"].rows]
     yield Target("[routes](#applications), time over networkx's", routes, most=1)
 
@@ -122,8 +122,9 @@ def headlines(tables: Tables) -> Table:
         "16 analytical queries over 10 M rows": f"{mean:.2f} times "
         f"DuckDB's time on its own tables (geometric mean); DuckDB is ahead in {behind}",
         "queries derived from TPC-H, scale factor 1": f"{tpch.figure('^one', 4):.2f} times "
-        f"DuckDB's time (geometric mean); {tpch.figure('^three', 4):.2f} times on three nodes",
-        "prepared one-row statements": f"{prepared} of PostgreSQL's rate",
+        f"DuckDB's time (geometric mean); {tpch.figure('^three', 4):.2f} times on three nodes "
+        "with one replica",
+        "prepared one-row statements, except on a hot row": f"{prepared} of PostgreSQL's rate",
         "pgbench's transactions": f"{transactions} of PostgreSQL's rate",
         "Nexmark's views": f"{tables['nexmark'].figure('geometric mean', 7):.2f} times Flink's "
         "rate (geometric mean), with durable input and stored results",
